@@ -12,6 +12,7 @@ import (
 
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/internal/propose"
+	"github.com/writ-dev/writ/authority/policy"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/minter"
@@ -38,6 +39,9 @@ type minting struct {
 	caveats []minter.Caveat
 	devices []capability.DeviceID // devices in the caveats
 	random  [10]byte              // of the token id
+
+	input    policy.Input // the facts for the policy that the record does not have
+	unjudged bool         // the policy is not asked
 
 	id     capability.TokenID // of token
 	minted *capability.Token  // by the last call of mint; nil before

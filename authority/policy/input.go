@@ -1,0 +1,148 @@
+// Package policy defines the question that a node asks its policy, and the answer. It has the
+// two built-in policies, and runs all others in the program writ-policy. It does not link OPA.
+//
+// Start with Input and Decision. docs/policy.md describes both for the authors of policies.
+package policy
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+)
+
+// The values of Input.Kind.
+const (
+	KindIssue     = "issue"
+	KindExchange  = "exchange" // also a derive, and a run grant
+	KindGrant     = "grant"
+	KindDischarge = "discharge"
+)
+
+// The values of Origin.Flow.
+const (
+	FlowAPI           = "api"      // a caller with a credential asks for a token or a grant
+	FlowExchange      = "exchange" // POST /v1/exchange
+	FlowDerive        = "derive"
+	FlowLogin         = "login"  // writ login, with a browser on the same machine
+	FlowDevice        = "device" // RFC 8628
+	FlowCode          = "code"   // an OAuth client, after the consent page
+	FlowRefresh       = "refresh"
+	FlowTokenExchange = "token-exchange" // RFC 8693
+	FlowJWTBearer     = "jwt-bearer"     // an ID-JAG
+	FlowAttest        = "attest"
+	FlowApproval      = "approval"
+)
+
+// Input is the document that a policy reads as input. It must never hold a secret, because each
+// node keeps its last inputs in a file.
+type Input struct {
+	Kind     string   `json:"kind"`
+	Now      int64    `json:"now"`    // Unix seconds
+	Caller   string   `json:"caller"` // the subject of the caller's credential, if there is one
+	Person   Person   `json:"person"`
+	Agent    Agent    `json:"agent"`
+	Client   string   `json:"client"` // the OAuth client
+	Workload Workload `json:"workload"`
+	Request  Request  `json:"request"`
+	Origin   Origin   `json:"origin"`
+	Evidence Evidence `json:"evidence"`
+}
+
+// Person is the signed-in person behind a request.
+type Person struct {
+	Subject  string   `json:"subject"`
+	Role     string   `json:"role"`
+	Groups   []string `json:"groups"`
+	ACR      string   `json:"acr"`
+	AMR      []string `json:"amr"`
+	AuthTime int64    `json:"auth_time"` // Unix seconds
+}
+
+// Agent is the agent that acts.
+type Agent struct {
+	Name  string `json:"name"`
+	Owner string `json:"owner"`
+}
+
+// Workload is a program that a trusted issuer has identified.
+type Workload struct {
+	Subject string         `json:"subject"`
+	Claims  map[string]any `json:"claims"`
+}
+
+// Request describes the token, grant or discharge before the policy has narrowed it.
+type Request struct {
+	Audience   string   `json:"audience"`  // "writ" for a grant
+	Audiences  []string `json:"audiences"` // of a grant's tokens
+	Subject    string   `json:"subject"`
+	TTLSeconds int64    `json:"ttl_seconds"`
+	Actions    []string `json:"actions"` // see Actions
+	Conditions []string `json:"conditions"`
+	Require    []string `json:"require"`   // its third-party conditions that the authority discharges
+	Discharge  string   `json:"discharge"` // the condition that is being discharged
+}
+
+// Origin describes how a request arrived. Host and Executable are the caller's own statement.
+type Origin struct {
+	Flow       string `json:"flow"`
+	Address    string `json:"address"`
+	Host       string `json:"host"`
+	Executable string `json:"executable"`
+}
+
+// Evidence has the facts that the authority has verified.
+type Evidence struct {
+	Holder   string   `json:"holder"`   // the client's key, "jkt:…" or "x5t:…"
+	Attested []string `json:"attested"` // names of attestation policies
+	Approved []string `json:"approved"` // names of groups of approvers
+}
+
+// JSON returns the input as the policy reads it. An unknown value is empty, never missing or null.
+func (in Input) JSON() ([]byte, error) {
+	for _, list := range []*[]string{
+		&in.Person.Groups, &in.Person.AMR, &in.Request.Audiences, &in.Request.Actions, &in.Request.Conditions,
+		&in.Request.Require, &in.Evidence.Attested, &in.Evidence.Approved,
+	} {
+		if *list == nil {
+			*list = []string{}
+		}
+	}
+	if in.Workload.Claims == nil {
+		in.Workload.Claims = map[string]any{}
+	}
+	return json.Marshal(&in)
+}
+
+// Actions returns the sorted intersection of all action conditions, or ["*"] without any. For a
+// grant, audiences are its audiences, and the result has each action that one of them allows.
+func Actions(conditions, audiences []string) []string {
+	prefixes := []string{"action "}
+	if len(audiences) > 0 {
+		prefixes = nil
+		for _, a := range audiences {
+			prefixes = append(prefixes, "for "+a+" action ")
+		}
+	}
+	var all []string
+	for _, prefix := range prefixes {
+		var allowed []string
+		limited := false
+		for _, c := range conditions {
+			rest, ok := strings.CutPrefix(c, prefix)
+			if !ok {
+				continue
+			}
+			named := strings.Fields(rest)
+			if limited {
+				named = slices.DeleteFunc(named, func(a string) bool { return !slices.Contains(allowed, a) })
+			}
+			allowed, limited = named, true
+		}
+		if !limited {
+			return []string{"*"}
+		}
+		all = append(all, allowed...)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
