@@ -26,7 +26,8 @@ var ErrSnapshot = errors.New("state: unreadable snapshot")
 // fixed order, its records follow (length of the key plus 1, key, length of the value, value;
 // lengths are uvarints), and then a 0. The end is the SHA-256 of everything before it.
 const (
-	snapshotMagic  = "writ state snapshot 5\n"
+	snapshotMagic  = "writ state snapshot 6\n"
+	noBrokerMagic  = "writ state snapshot 5\n" // written while the broker has no records
 	noSecretsMagic = "writ state snapshot 4\n" // written while there is no pool, so that older nodes can read it
 	maxKey         = 1 << 10
 	maxValue       = 1 << 20
@@ -38,7 +39,8 @@ const (
 // add buckets at the end. Versions before 4 held JSON, and no release wrote them.
 var snapshotBuckets = map[string]int{
 	noSecretsMagic: 14,
-	snapshotMagic:  15,
+	noBrokerMagic:  15,
+	snapshotMagic:  16,
 }
 
 // snapshot is the state at one moment: a read transaction of the state file.
@@ -69,9 +71,11 @@ func (s *snapshot) Persist(w io.Writer) error {
 	defer wholeFile(s.tx)
 	sum := sha256.New()
 	buf := bufio.NewWriterSize(io.MultiWriter(w, sum), 64<<10)
-	magic := snapshotMagic
-	if k, _ := s.tx.Bucket(bucketSecrets).Cursor().First(); k == nil {
-		magic = noSecretsMagic
+	magic := noSecretsMagic
+	if k, _ := s.tx.Bucket(bucketBroker).Cursor().First(); k != nil {
+		magic = snapshotMagic
+	} else if k, _ := s.tx.Bucket(bucketSecrets).Cursor().First(); k != nil {
+		magic = noBrokerMagic
 	}
 	buf.WriteString(magic)
 	for _, name := range buckets[:snapshotBuckets[magic]] {

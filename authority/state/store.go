@@ -27,9 +27,10 @@ var (
 	bucketKeys        = []byte("keys")        // purpose, 0, epoch → SealedKey
 	bucketEpochs      = []byte("epochs")      // epoch → EpochRecord
 	bucketGenerations = []byte("generations") // audience → []GenerationRecord
+	bucketBroker      = []byte("broker")      // the first byte of a key names the type of its record
 
 	buckets = [][]byte{bucketMeta, bucketTokens, bucketRevocations, bucketBudgets, bucketLeases, bucketLeaseTokens,
-		bucketLessees, bucketRequests, bucketServices, bucketKeys, bucketEpochs, bucketGenerations, bucketAttest, bucketMembers, bucketSecrets}
+		bucketLessees, bucketRequests, bucketServices, bucketKeys, bucketEpochs, bucketGenerations, bucketAttest, bucketMembers, bucketSecrets, bucketBroker}
 )
 
 var keyMeta = []byte("meta")

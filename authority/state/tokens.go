@@ -120,6 +120,11 @@ type TokenRecord struct {
 	Budgets []OwnedBudget `cbor:"21,keyasint,omitempty"`
 	Grant   []byte        `cbor:"22,keyasint,omitempty"` // an encoded GrantRecord: see AsGrant
 	Address string        `cbor:"23,keyasint,omitempty"` // of the caller of an exchange
+
+	// For the tokens of people and workloads:
+	Admission []byte             `cbor:"24,keyasint,omitempty"` // an encoded Admission, in the first record of a chain
+	Agents    []string           `cbor:"25,keyasint,omitempty"` // that act for the subject; the first is in the agent condition
+	Source    capability.TokenID `cbor:"26,keyasint,omitzero"`  // the ancestor that has the Admission
 }
 
 // Parent identifies the token from which another was derived.

@@ -3,6 +3,7 @@ package state
 import (
 	"errors"
 	"math"
+	"slices"
 	"unicode/utf8"
 
 	"github.com/writ-dev/writ/capability"
@@ -46,8 +47,7 @@ func appendHead(b []byte, major byte, n uint64) []byte {
 	return append(b, major|27, byte(n>>56), byte(n>>48), byte(n>>40), byte(n>>32), byte(n>>24), byte(n>>16), byte(n>>8), byte(n))
 }
 
-// members writes a struct as a map from its fields' numbers, in order. There are fewer than 24
-// fields.
+// members writes a struct as a map from its fields' numbers, in order.
 type members struct {
 	b  []byte
 	at int // position of the map's head
@@ -57,8 +57,16 @@ func openMap(b []byte) members { return members{append(b, cborMap), len(b)} }
 
 // key appends a field's number, and counts the field.
 func (m *members) key(number byte) {
-	m.b[m.at]++
-	m.b = append(m.b, number)
+	switch m.b[m.at] {
+	case cborMap | 24: // the count is in the next byte
+		m.b[m.at+1]++
+	case cborMap | 23:
+		m.b = slices.Insert(m.b, m.at+1, 24)
+		fallthrough
+	default:
+		m.b[m.at]++
+	}
+	m.b = appendHead(m.b, cborUint, uint64(number))
 }
 
 func (m *members) uint(number byte, v uint64) {
@@ -273,11 +281,15 @@ func (r *reader) openMap() fields { return fields{r, r.head(cborMap)} }
 
 // has reports whether the next field has this number, and if so reads the number.
 func (f *fields) has(number byte) bool {
-	if f.left == 0 || len(f.b) == 0 || f.b[0] != number {
+	size := 1
+	if number >= 24 {
+		size = 2
+	}
+	if f.left == 0 || len(f.b) < size || f.b[0] != min(number, 24) || f.b[size-1] != number {
 		return false
 	}
 	f.left--
-	f.b = f.b[1:]
+	f.b = f.b[size:]
 	return true
 }
 
@@ -454,6 +466,15 @@ func (t *TokenRecord) appendTo(b []byte) []byte {
 	if t.Address != "" {
 		m.text(23, t.Address)
 	}
+	if len(t.Admission) != 0 {
+		m.bytes(24, t.Admission)
+	}
+	if len(t.Agents) != 0 {
+		m.texts(25, t.Agents)
+	}
+	if t.Source != (capability.TokenID{}) {
+		m.bytes(26, t.Source[:])
+	}
 	return m.b
 }
 
@@ -533,6 +554,18 @@ func (t *TokenRecord) readFrom(r *reader) {
 	if f.has(23) {
 		t.Address = r.text()
 		f.some(t.Address != "")
+	}
+	if f.has(24) {
+		t.Admission = r.bytes()
+		f.some(len(t.Admission) != 0)
+	}
+	if f.has(25) {
+		t.Agents = r.texts()
+		f.some(len(t.Agents) != 0)
+	}
+	if f.has(26) {
+		r.array(t.Source[:])
+		f.some(t.Source != capability.TokenID{})
 	}
 	f.close()
 }
