@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/writ-dev/writ/guard/gateway/description"
+	"github.com/writ-dev/writ/internal/address"
 )
 
 const connectTimeout = 15 * time.Second
@@ -32,8 +32,8 @@ func (u *upstream) buildTransport() error {
 		}
 	}
 	// Control sees each address after DNS and before the first packet.
-	u.dialer = net.Dialer{Timeout: connectTimeout, Control: func(_, address string, _ syscall.RawConn) error {
-		if to, err := netip.ParseAddrPort(address); err != nil || !description.Public(to.Addr(), u.Private...) {
+	u.dialer = net.Dialer{Timeout: connectTimeout, Control: func(_, resolved string, _ syscall.RawConn) error {
+		if to, err := netip.ParseAddrPort(resolved); err != nil || !address.Public(to.Addr(), u.Private...) {
 			return errAddress
 		}
 		return nil

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/writ-dev/writ/guard/gateway/description"
+	"github.com/writ-dev/writ/internal/address"
 )
 
 // connect serves CONNECT. For an upstream's host, TLS ends here. For an open host, bytes pass
@@ -199,9 +200,9 @@ type internalAddress string
 func (a internalAddress) Error() string { return string(a) + " is an internal address" }
 
 // checkAddress runs after the name was resolved, so a changed DNS answer does not pass.
-func (o openHosts) checkAddress(_, address string, _ syscall.RawConn) error {
-	if a, err := netip.ParseAddrPort(address); err == nil && (description.Public(a.Addr()) || slices.Contains(o, address)) {
+func (o openHosts) checkAddress(_, to string, _ syscall.RawConn) error {
+	if a, err := netip.ParseAddrPort(to); err == nil && (address.Public(a.Addr()) || slices.Contains(o, to)) {
 		return nil
 	}
-	return internalAddress(address)
+	return internalAddress(to)
 }

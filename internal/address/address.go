@@ -1,4 +1,6 @@
-package description
+// Package address tells public addresses from internal ones, for programs that connect to a host
+// that a caller or DNS chose.
+package address
 
 import (
 	"net/netip"
