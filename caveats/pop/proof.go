@@ -49,6 +49,7 @@ type proof struct {
 	mu          sync.Mutex // guards the fields below: a Grant rechecks from any goroutine
 	done        bool
 	err         error
+	tokenless   bool // the call asks for a token, and has none yet
 	asked       bool // a caveat asked for a DPoP key
 	wanted      bool // the service demands a nonce
 	newest      bool // the nonce was the newest
@@ -220,6 +221,9 @@ func (p *proof) checkCall(c *claims) error {
 	}
 	if !samePath(htu.path, p.e.Path) {
 		return malformed("for another path: the call arrived as " + strconv.QuoteToASCII(p.e.Path))
+	}
+	if p.tokenless && !c.hasToken {
+		return nil
 	}
 	var buf [1 << 10]byte // large enough for most tokens, so they stay off the heap
 	ath := sha256.Sum256(append(buf[:0], p.e.Token...))

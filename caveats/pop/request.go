@@ -5,6 +5,9 @@ import (
 	"encoding/base64"
 	"io"
 	"net/http"
+
+	"github.com/writ-dev/writ/capability"
+	"github.com/writ-dev/writ/capability/verify"
 )
 
 // requestHeader carries the id of a change at the authority.
@@ -39,4 +42,14 @@ func (p *proof) Signs(request string, body [sha256.Size]byte) bool {
 	}
 	c, err := readClaims(p.dpop.payload)
 	return err == nil && request != "" && string(c.request) == request && c.body == body
+}
+
+// OwnKey verifies the proof of a call to a token endpoint, and returns the key that it proves. Such
+// a proof names no token (RFC 9449 section 5). Session keys do not count here.
+func (p *proof) OwnKey(party verify.Party) (capability.HolderKey, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.tokenless = p.e.Token == ""
+	key := capability.HolderKey{Method: capability.HolderDPoP, Thumbprint: p.key}
+	return key, p.proveDPoP(key, party)
 }
