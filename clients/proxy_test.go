@@ -177,7 +177,7 @@ func TestCurl(t *testing.T) {
 	for _, c := range []struct{ name, header, path, want string }{
 		{"allowed", "Authorization: Bearer " + narrow, "/files/q3", "200 "},
 		{"another file", "Authorization: Bearer " + narrow, "/files/q4",
-			"403 " + metadata + `, error="insufficient_scope", error_description="resource_denied", scope="read:files/q4"`},
+			"403 " + metadata + `, error="insufficient_scope", error_description="resource_denied", scope="read"`},
 		{"no token", "", "/files/q3", "401 " + metadata},
 		{"with its key", "Authorization: DPoP " + bound + "\n" + proof, "/files/q3", "200 "},
 		{"without its key", "Authorization: Bearer " + bound, "/files/q3", "401 " + metadata + `, error="invalid_token", error_description="holder_proof"`},

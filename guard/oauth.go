@@ -5,17 +5,24 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 
-	"github.com/writ-dev/writ/capability/verify"
+	"github.com/writ-dev/writ/caveats"
 	"github.com/writ-dev/writ/guard/internal/adapter"
+	"github.com/writ-dev/writ/guard/internal/routed"
 )
 
 // protectedResource is the service's metadata for OAuth clients (RFC 9728).
 type protectedResource struct {
 	url      string // of the metadata
 	path     string // of url
-	document []byte
+	document struct {
+		Resource string   `json:"resource"`
+		Servers  []string `json:"authorization_servers,omitempty"`
+		Scopes   []string `json:"scopes_supported,omitempty"`
+		Methods  []string `json:"bearer_methods_supported"`
+	}
 }
 
 func newProtectedResource(resource string, servers []string) (*protectedResource, error) {
@@ -32,12 +39,8 @@ func newProtectedResource(resource string, servers []string) (*protectedResource
 	}
 	p := &protectedResource{path: "/.well-known/oauth-protected-resource" + strings.TrimSuffix(u.EscapedPath(), "/")}
 	p.url = u.Scheme + "://" + u.Host + p.path
-	p.document, err = json.Marshal(struct {
-		Resource string   `json:"resource"`
-		Servers  []string `json:"authorization_servers,omitempty"`
-		Methods  []string `json:"bearer_methods_supported"`
-	}{resource, servers, []string{"header"}})
-	return p, err
+	p.document.Resource, p.document.Servers, p.document.Methods = resource, servers, []string{"header"}
+	return p, nil
 }
 
 func (p *protectedResource) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -47,15 +50,23 @@ func (p *protectedResource) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_, _ = w.Write(p.document)
+	w.Header().Set("Access-Control-Allow-Origin", "*")
+	routed.Hurry(w)
+	_ = json.NewEncoder(w).Encode(&p.document)
 }
 
-// scope returns the call as ACTION:RESOURCE, in the characters that a scope may have
-// (RFC 6749 section 3.3).
-func scope(req *verify.Request) string {
-	parts := make([]string, len(req.Resource))
-	for i, s := range req.Resource {
-		parts[i] = url.PathEscape(s)
+// SetScopes names the service's actions in its metadata, and in refusals with the status 401.
+// Call it before the handler serves.
+func (h *router) SetScopes(actions []string) {
+	if p := h.settings.http.oauth; p != nil {
+		p.document.Scopes = slices.Compact(slices.Sorted(slices.Values(actions)))
 	}
-	return url.PathEscape(req.Action) + ":" + strings.Join(parts, "/")
+}
+
+// scope returns the scope parameter of a challenge, or "". A scope is an action.
+func scope(actions ...string) string {
+	if len(actions) == 0 || slices.ContainsFunc(actions, func(a string) bool { return !caveats.ValidName(a) }) {
+		return ""
+	}
+	return `, scope="` + strings.Join(actions, " ") + `"`
 }

@@ -183,7 +183,7 @@ func Realm(realm string) HTTPOption {
 // URL by which the clients know the service. servers are the issuers of its
 // authorization servers. Refusals then link to the metadata, which the guard serves
 // without a token. If a token does not allow the action or the resource, the refusal
-// also names the scope ACTION:RESOURCE, such as read:files/q3.
+// also names the call's action as its scope.
 func ProtectedResource(resource string, servers ...string) HTTPOption {
 	return httpOption(func(s *settings) (err error) {
 		s.http.oauth, err = newProtectedResource(resource, servers)

@@ -111,6 +111,9 @@ func (s *settings) challenge(p problem, req *verify.Request) string {
 	c := `Bearer realm="` + s.http.realm + `"`
 	if s.http.oauth != nil {
 		c += `, resource_metadata="` + s.http.oauth.url + `"`
+		if p.status == http.StatusUnauthorized {
+			c += scope(s.http.oauth.document.Scopes...)
+		}
 	}
 	switch {
 	case p.status == http.StatusUnauthorized && p.code == "":
@@ -119,8 +122,8 @@ func (s *settings) challenge(p problem, req *verify.Request) string {
 		return c + `, error="invalid_token", error_description="` + p.code + `"`
 	case p.code == string(capability.CodeActionDenied), p.code == string(capability.CodeResourceDenied):
 		c += `, error="insufficient_scope", error_description="` + p.code + `"`
-		if s.http.oauth != nil && req != nil && len(req.Resource) > 0 {
-			c += `, scope="` + scope(req) + `"`
+		if s.http.oauth != nil && req != nil {
+			c += scope(req.Action)
 		}
 		return c
 	case p.status == http.StatusBadRequest:

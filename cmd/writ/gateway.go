@@ -46,6 +46,7 @@ The keys of the TOML file (relative paths begin at its directory):
   tls_cert, tls_key files in PEM; required unless listen is a loopback address
   unsafe_plaintext  true: do without TLS on any address
   trusted_proxies   networks whose X-Forwarded-For counts
+  issuer            the authority's public URL, at which OAuth clients sign in
   upstreams         names of descriptions that come with Writ, such as ["github"]
   descriptions      a directory of your own descriptions, *.yaml
   log_format        text or json
@@ -70,6 +71,7 @@ The keys of the TOML file (relative paths begin at its directory):
 type gatewayConfig struct {
 	Listen          netip.AddrPort    `toml:"listen"`
 	Origin          string            `toml:"origin"`
+	Issuer          string            `toml:"issuer"`
 	TLSCert         string            `toml:"tls_cert"`
 	TLSKey          string            `toml:"tls_key"`
 	UnsafePlaintext bool              `toml:"unsafe_plaintext"`
@@ -183,6 +185,7 @@ type gatewaySetup struct {
 	Upstreams      []*description.Upstream
 	Client         *client.Client // of a service with the audiences of all upstreams
 	Origin         string         // by which callers reach the gateway
+	Issuer         string         // at which OAuth clients sign in; "": none
 	TrustedProxies []netip.Prefix
 	Credentials    credentialsConfig
 	Logger         *slog.Logger
@@ -219,7 +222,7 @@ func openGateway(ctx context.Context, s gatewaySetup) (_ *openedGateway, err err
 		return nil, err
 	}
 	cfg := gateway.Config{
-		Upstreams: s.Upstreams, Verifiers: make(map[string]guard.Verifier), Logger: s.Logger,
+		Upstreams: s.Upstreams, Verifiers: make(map[string]guard.Verifier), Logger: s.Logger, AuthorizationServer: s.Issuer, Origin: s.Origin,
 		Guard: []guard.HTTPOption{guard.Possession(proofs), guard.PublicURL(s.Origin), guard.TrustedProxies(s.TrustedProxies...)},
 	}
 	for _, u := range s.Upstreams {
@@ -297,7 +300,7 @@ func (a *app) serveGateway(cmd *cobra.Command, conn *connection, file string) er
 	}
 	ctx := cmd.Context()
 	g, err := openGateway(ctx, gatewaySetup{
-		Upstreams: c.upstreams, Client: service, Origin: c.Origin, TrustedProxies: c.TrustedProxies, Credentials: c.Credentials, Logger: log,
+		Upstreams: c.upstreams, Client: service, Origin: c.Origin, Issuer: c.Issuer, TrustedProxies: c.TrustedProxies, Credentials: c.Credentials, Logger: log,
 	})
 	if err != nil {
 		return err

@@ -72,6 +72,7 @@ A caveat on a path compares text, and a symbolic link can lead elsewhere. --root
 	f.StringArrayVar(&o.paths.Read, "read", nil, "with --root: a further `path` that the server may read, such as its packages")
 	f.StringVar(&o.listen, "listen", "", "serve HTTP at this `ADDRESS:PORT` and the path /mcp, in place of stdio")
 	f.StringVar(&o.serve.Origin, "origin", "", "with --listen: the `URL` by which clients call, without /mcp")
+	f.StringVar(&o.serve.Issuer, "issuer", "", "with --listen: the authority's public `URL`, at which MCP clients sign in")
 	f.StringVar(&o.serve.TLSCert, "tls-cert", "", "with --listen: certificate `file`; required unless the address is loopback")
 	f.StringVar(&o.serve.TLSKey, "tls-key", "", "with --listen: `file` with the certificate's key")
 	return cmd
@@ -95,8 +96,8 @@ func (o *mcpWrapOptions) check(cmd *cobra.Command, args []string, ownAuthority b
 		return usage(cmd, "--descriptions and --secrets-dir need WRIT_ADDR: without it, both are in WRIT_HOME")
 	case !ownAuthority && len(o.secrets) > 0 && o.secretsDir == "":
 		return usage(cmd, "with WRIT_ADDR, --secret needs --secrets-dir")
-	case o.listen == "" && s.Origin+s.TLSCert+s.TLSKey != "":
-		return usage(cmd, "--origin, --tls-cert and --tls-key need --listen")
+	case o.listen == "" && s.Issuer+s.Origin+s.TLSCert+s.TLSKey != "":
+		return usage(cmd, "--issuer, --origin, --tls-cert and --tls-key need --listen")
 	case o.listen == "":
 	case !s.Listen.IsValid():
 		return usage(cmd, "--listen is written like 127.0.0.1:7491")
@@ -279,7 +280,7 @@ func (a *app) wrapHTTP(cmd *cobra.Command, o *mcpWrapOptions, setup gatewaySetup
 		return err
 	}
 	defer ln.Close()
-	setup.Origin = o.serve.Origin
+	setup.Origin, setup.Issuer = o.serve.Origin, o.serve.Issuer
 	g, err := openGateway(cmd.Context(), setup)
 	if err != nil {
 		return err

@@ -43,6 +43,9 @@ type Config struct {
 	// Guard has options for each upstream's guard, such as guard.Possession. For service
 	// caveats, an upstream is a service of its own name.
 	Guard []guard.HTTPOption
+	// AuthorizationServer is the issuer at which OAuth clients sign in. If it is set, refusals
+	// lead there (RFC 9728), and Origin is required: the URL by which clients call the gateway.
+	AuthorizationServer, Origin string
 	// Logger gets a record of each call. nil: slog.Default().
 	Logger *slog.Logger
 }
@@ -101,7 +104,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Cache-Control", "no-store")
 		return // 200 without a body, which a stranger could leave unread
 	}
-	if g.serveDecision(w, r) {
+	if g.serveDecision(w, r) || g.serveMetadata(w, r) {
 		return
 	}
 	if id, ok := strings.CutPrefix(r.RequestURI, description.StreamsPath); ok {

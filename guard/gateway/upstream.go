@@ -36,6 +36,7 @@ type upstream struct {
 	dialer     net.Dialer
 	transport  *http.Transport
 	mcp        *mcpproxy.Policy // nil unless the upstream is an MCP server
+	metadata   string           // path of its metadata for OAuth clients; "": none
 
 	mu    sync.Mutex
 	masks map[string]*mask.Set // by secrets; guarded by mu
@@ -44,6 +45,7 @@ type upstream struct {
 // builtGuard is the handler that guard.Build returns.
 type builtGuard interface {
 	http.Handler
+	routed.Scoped
 	Routed(name string, route guard.Route) routed.Endpoint
 	Extend(context.Context, routed.Extension[guard.Grant]) error
 }
@@ -72,6 +74,10 @@ func newUpstream(g *Gateway, d *description.Upstream, cfg *Config) (*upstream, e
 	for _, action := range actions {
 		u.everything = append(u.everything, guard.Permission{Action: action, Resource: "**"})
 	}
+	if u.mcp != nil {
+		actions = u.mcp.Actions()
+	}
+	u.guard.SetScopes(actions)
 	return u, u.buildTransport()
 }
 
@@ -83,6 +89,9 @@ func (u *upstream) buildGuard(cfg *Config) error {
 			return err
 		}
 		options = append(options, own...)
+	} else if cfg.AuthorizationServer != "" {
+		options = append(options, guard.ProtectedResource(strings.TrimSuffix(cfg.Origin, "/")+u.resourcePath(), cfg.AuthorizationServer))
+		u.metadata = metadataPath + strings.TrimSuffix(u.resourcePath(), "/")
 	}
 	g, err := guard.New(cfg.Verifiers[u.Audience], options...)
 	if err != nil {

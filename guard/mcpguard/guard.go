@@ -1,6 +1,7 @@
 package mcpguard
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -14,6 +15,7 @@ import (
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/caveats"
 	"github.com/writ-dev/writ/guard"
+	"github.com/writ-dev/writ/guard/internal/routed"
 )
 
 // Config maps a server's methods to actions and resources. Endpoint is required.
@@ -90,7 +92,23 @@ func New(v guard.Verifier, server *mcp.Server, c Config, opts ...guard.HTTPOptio
 	g.HandleFunc("POST /", guard.Route{Call: m.call}, func(w http.ResponseWriter, r *http.Request) {
 		sdk.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), requestKey{}, r.Context())))
 	})
-	return g.Build()
+	h, err := g.Build()
+	if err == nil && len(c.AuthorizationServers) > 0 && len(c.Methods) == 0 { // the actions of a Mapping are unknown
+		h.(routed.Scoped).SetScopes(m.actions())
+	}
+	return h, err
+}
+
+// actions returns the actions of the tools, and that of listing resources.
+func (m *mapper) actions() []string {
+	all := []string{"list"}
+	if !m.OnlyMappedTools {
+		all = append(all, "call")
+	}
+	for _, t := range m.Tools {
+		all = append(all, cmp.Or(t.Action, "call"))
+	}
+	return all
 }
 
 type requestKey struct{}

@@ -261,10 +261,10 @@ func TestRefusals(t *testing.T) {
 		status            int
 		challenge         string
 	}{
-		{"no token", "", initialize, 401, metadata},
-		{"revoked", revoked.Text(), initialize, 401, metadata + `, error="invalid_token", error_description="revoked"`},
+		{"no token", "", initialize, 401, metadata + `, scope="call list"`},
+		{"revoked", revoked.Text(), initialize, 401, metadata + `, scope="call list", error="invalid_token", error_description="revoked"`},
 		{"another tool", a.Token(t, "resource files/read").Text(), call, 403,
-			metadata + `, error="insufficient_scope", error_description="resource_denied", scope="call:pay"`},
+			metadata + `, error="insufficient_scope", error_description="resource_denied", scope="call"`},
 		{"a limit", a.Token(t, "argument amount <= 1").Text(), call, 403, ""},
 		{"an answer to nobody's question", a.Token(t).Text(), `{"jsonrpc":"2.0","id":1,"result":{"action":"accept"}}`, 400,
 			metadata + `, error="invalid_request", error_description="bad_request"`},

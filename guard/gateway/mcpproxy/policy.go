@@ -83,6 +83,17 @@ func NewPolicy(name string, d Description) (*Policy, error) {
 	return p, nil
 }
 
+// Actions returns the actions that calls of the server can have, in any order and with repeats.
+func (p *Policy) Actions() (all []string) {
+	for _, t := range p.d.Tools {
+		all = append(all, cmp.Or(t.Action, "call"))
+	}
+	if p.d.Prompts || p.d.Resources {
+		all = append(all, "read")
+	}
+	return all
+}
+
 // parameters lists the methods that a client may send, with their parameters beside _meta. Other
 // parameters are refused: a server that ignores case would read Arguments as arguments.
 var parameters = map[string][]string{

@@ -66,3 +66,6 @@ var Overrides = [...]string{
 	"X-Http-Method-Override", "X-Http-Method", "X-Method-Override",
 	"X-Original-Url", "X-Original-Uri", "X-Rewrite-Url",
 }
+
+// Scoped is a built guard that can name its actions to OAuth clients.
+type Scoped interface{ SetScopes(actions []string) }
