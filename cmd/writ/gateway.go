@@ -264,7 +264,7 @@ func (c *gatewayConfig) listen() (net.Listener, error) {
 			_ = ln.Close()
 			return nil, gatewayConfigError("tls_cert, tls_key: %v", err)
 		}
-		scheme, ln = "https://", tls.NewListener(ln, &tls.Config{Certificates: []tls.Certificate{cert}, NextProtos: []string{"h2", "http/1.1"}})
+		scheme, ln = "https://", tls.NewListener(gateway.Listener(ln), &tls.Config{Certificates: []tls.Certificate{cert}, NextProtos: []string{"h2", "http/1.1"}})
 	}
 	if c.Origin == "" {
 		c.Origin = scheme + ln.Addr().String()

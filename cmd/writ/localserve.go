@@ -138,7 +138,7 @@ func (a *app) serveLocalGateway(ctx context.Context, l *localReady, setup gatewa
 	}
 	server := g.Server()
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
-	if err := server.Serve(tls.NewListener(ln, secure)); ctx.Err() == nil {
+	if err := server.Serve(tls.NewListener(gateway.Listener(ln), secure)); ctx.Err() == nil {
 		return err
 	}
 	return nil

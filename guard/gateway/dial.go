@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/writ-dev/writ/guard/gateway/internal/batch"
 	"github.com/writ-dev/writ/internal/address"
 )
 
@@ -39,7 +40,7 @@ func (u *upstream) buildTransport() error {
 		return nil
 	}}
 	u.transport = &http.Transport{
-		DialContext: u.dial, TLSClientConfig: config, TLSHandshakeTimeout: connectTimeout, ForceAttemptHTTP2: true,
+		DialContext: batched(u.dial), TLSClientConfig: config, TLSHandshakeTimeout: connectTimeout, ForceAttemptHTTP2: true,
 		DisableCompression: true, MaxIdleConnsPerHost: 256, IdleConnTimeout: 90 * time.Second, MaxResponseHeaderBytes: 64 << 10,
 		// The buffer bounds the memory of a caller that does not read its answer.
 		HTTP2: &http.HTTP2Config{SendPingTimeout: 30 * time.Second, MaxReceiveBufferPerStream: 1 << 20},
@@ -61,4 +62,19 @@ func (u *upstream) dial(ctx context.Context, network, address string) (net.Conn,
 		d.Control = nil
 	}
 	return d.DialContext(ctx, network, address)
+}
+
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+// batched makes the connections of dial join their writes.
+func batched(dial dialFunc) dialFunc {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		c, err := dial(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		b := &batch.Conn{Conn: c}
+		b.Start()
+		return b, nil
+	}
 }

@@ -68,7 +68,7 @@ func newRig(t *testing.T, h2 bool, upstream http.HandlerFunc) *rig {
 	serve := func(s *http.Server) (*httptest.Server, *pipes) {
 		p := &pipes{conns: make(chan net.Conn), closed: make(chan struct{})}
 		s.ErrorLog = log.New(io.Discard, "", 0)
-		server := &httptest.Server{Listener: p, Config: s, EnableHTTP2: h2}
+		server := &httptest.Server{Listener: Listener(p), Config: s, EnableHTTP2: h2}
 		server.StartTLS()
 		t.Cleanup(server.Close)
 		return server, p
@@ -97,7 +97,7 @@ func newRig(t *testing.T, h2 bool, upstream http.HandlerFunc) *rig {
 		Guard: []guard.HTTPOption{guard.Possession(proofs)}, Logger: slog.New(slog.NewTextHandler(x, nil)),
 	})
 	x.must(err)
-	x.gateway.upstreams["api"].transport.DialContext = backPipes.dial
+	x.gateway.upstreams["api"].transport.DialContext = batched(backPipes.dial)
 	front, frontPipes := serve(x.gateway.server(4))
 	x.client, x.front = front.Client(), frontPipes
 	x.client.Transport.(*http.Transport).DialContext = frontPipes.dial

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/writ-dev/writ/guard/gateway/internal/batch"
 	"github.com/writ-dev/writ/guard/internal/room"
 )
 
@@ -20,6 +21,9 @@ const maxStrangers = 2048
 // Server returns a server for the gateway, with bounds on headers, idle time and connections.
 // It has no timeout for a whole call, since calls end with their tokens.
 func (g *Gateway) Server() *http.Server { return g.server(maxStrangers) }
+
+// Listener wraps the listener below TLS, so that the server sends the frames of HTTP/2 in batches.
+func Listener(l net.Listener) net.Listener { return batch.Listener{Listener: l} }
 
 func (g *Gateway) server(strangers int) *http.Server {
 	cs := &conns{size: strangers, known: room.Room{Size: maxCalls}, all: make(map[net.Conn]*conn), strangers: make(map[string][]*conn)}
@@ -134,8 +138,8 @@ func (cs *conns) changed(accepted net.Conn, state http.ConnState) {
 }
 
 // claimConn counts the connection of a request for a subject.
-func claimConn(ctx context.Context, subject string) {
-	c, ok := ctx.Value(connKey{}).(*conn)
+func claimConn(r *http.Request, subject string) {
+	c, ok := r.Context().Value(connKey{}).(*conn)
 	if !ok || subject == "" {
 		return
 	}
@@ -145,5 +149,8 @@ func claimConn(ctx context.Context, subject string) {
 	if c.subject == "" && slices.Contains(cs.strangers[c.address], c) && cs.known.Take(subject, 1) {
 		cs.removeStranger(c)
 		c.subject = subject
+		if b, ok := c.raw.(*batch.Conn); ok && r.ProtoMajor == 2 {
+			b.Start() // not before: a stranger gets no buffer
+		}
 	}
 }

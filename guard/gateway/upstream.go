@@ -233,7 +233,7 @@ func (c *call) findCover() (all []guard.Permission, err error) {
 // ServeHTTP continues a call that the guard has allowed.
 func (c *call) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c.grant = guard.FromContext(r.Context())
-	claimConn(r.Context(), c.grant.Subject())
+	claimConn(r, c.grant.Subject())
 	req := c.grant.Request()
 	if req.AnyCall && c.route.Git == description.GitPush {
 		// git tests its credential with an empty push before it sends a large one.

@@ -2,7 +2,7 @@
 
 // Command gatewaybench measures the gateway beside a bare httputil.ReverseProxy, and prints
 // a table. Each proxy has its own process, with TLS and HTTP/2 on both sides. They take turns,
-// and each figure is the median of the turns. The gateway writes its access log.
+// and each figure is the median of the turns. The gateway writes its access log, and batches its frames.
 package main
 
 import (
@@ -58,7 +58,7 @@ func upstream(w http.ResponseWriter, r *http.Request) {
 }
 
 func main() {
-	turns := flag.Int("turns", 11, "turns of each proxy, for each figure")
+	turns := flag.Int("turns", 21, "turns of each proxy, for each figure")
 	if flag.Parse(); flag.NArg() == 4 {
 		runProxy(flag.Arg(0), flag.Arg(1), flag.Arg(2), flag.Arg(3))
 		return
@@ -83,11 +83,16 @@ func main() {
 			}
 		}
 		for j, name := range names {
+			var ratios []float64 // of turns next to each other, since the machine's speed drifts
+			for turn, bare := range all[j][0] {
+				ratios = append(ratios, all[j][1][turn]/bare)
+			}
 			bare, ours := quantile(all[j][0], 0.5), quantile(all[j][1], 0.5)
-			fmt.Printf("| %s | %.1f | %.1f | %.2f | %s |\n", name, bare, ours, ours/bare, targets[j])
+			fmt.Printf("| %s | %.1f | %.1f | %.2f (%.2f to %.2f) | %s |\n", name, bare, ours,
+				quantile(ratios, 0.5), quantile(ratios, 0.25), quantile(ratios, 0.75), targets[j])
 		}
 	}
-	fmt.Println("| | bare | gateway | ratio | target |\n|---|---|---|---|---|")
+	fmt.Println("| | bare | gateway | ratio (quartiles) | target |\n|---|---|---|---|---|")
 	const p99 = "… p99 at 64 clients, ms"
 	rows([2]string{"GET of 4 KiB: processor, µs", p99}, [2]string{"1.25", "1.25"}, func(p *proxy) [2]float64 { return p.load("GET", "", nil) })
 	rows([2]string{"POST of 4 KiB of JSON arguments: processor, µs", p99}, [2]string{"1.25", "1.25"}, func(p *proxy) [2]float64 { return p.load("POST", document, nil) })

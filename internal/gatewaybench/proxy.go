@@ -68,6 +68,8 @@ func runProxy(kind, origin, caFile, holder string) {
 			Transport:  &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true, DisableCompression: true, MaxIdleConnsPerHost: 256},
 			BufferPool: &buffers{sync.Pool{New: func() any { return new([32 << 10]byte) }}}, ErrorLog: log.New(io.Discard, "", 0),
 		}
+	} else {
+		server.Listener = gateway.Listener(server.Listener)
 	}
 	server.StartTLS()
 	limits := []string{"action read write", "resource repos/acme/app/**", "max-calls 1000000000"}
