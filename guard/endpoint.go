@@ -9,7 +9,9 @@ import (
 	"errors"
 	"io"
 	"mime"
+	"net"
 	"net/http"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -518,4 +520,110 @@ func mayNameRequest(cred verify.Credential) bool {
 		}
 	}
 	return false
+}
+
+// path appends the segments of the request's resource. The router has checked each
+// segment of the path, except for a trailing slash.
+func (e *endpoint) path(out []string, r *http.Request) ([]string, error) {
+	for _, s := range e.resource {
+		text := s.text
+		if s.wild {
+			text = r.PathValue(s.text)
+			if e.route.Spelling != nil {
+				text = e.route.Spelling(s.text, text)
+			}
+		}
+		if !s.multi {
+			out = append(out, text)
+			continue
+		}
+		for part := range strings.SplitSeq(text, "/") {
+			out = append(out, part)
+		}
+	}
+	if slices.Contains(out, "") {
+		return nil, badRequest("an empty segment")
+	}
+	return out, nil
+}
+
+// value converts a query parameter to its declared type.
+func value(kind capability.Kind, text string) (v capability.Value, ok bool) {
+	switch kind {
+	case capability.KindNumber:
+		v = capability.NumberValue(text)
+		return v, v.Kind() == capability.KindNumber
+	case capability.KindBool:
+		return capability.BoolValue(text == "true"), text == "true" || text == "false"
+	}
+	return capability.StringValue(text), true
+}
+
+// ClientAddr returns the caller's address. It is the address of the connection or, if
+// that is a trusted proxy, the last address in X-Forwarded-For that is not a trusted
+// proxy. It is invalid if the address is unknown: behind a proxy that is not configured
+// as trusted, all callers would have the proxy's address. header returns the values of
+// a header field, named in canonical form. The adapters use it.
+func (j *judge) ClientAddr(remote string, header func(name string) []string) netip.Addr {
+	addr := parseAddr(remote)
+	lines := header("X-Forwarded-For")
+	if !within(addr, j.proxies) {
+		if len(lines) > 0 || len(header("Forwarded")) > 0 || len(header("X-Real-Ip")) > 0 {
+			return netip.Addr{}
+		}
+		return addr
+	}
+	addr = netip.Addr{}
+	for i := len(lines) - 1; i >= 0; i-- {
+		for rest := lines[i]; ; {
+			comma := strings.LastIndexByte(rest, ',')
+			addr = parseAddr(strings.Trim(rest[comma+1:], " \t"))
+			if !within(addr, j.proxies) {
+				return addr
+			}
+			if comma < 0 {
+				break
+			}
+			rest = rest[:comma]
+		}
+	}
+	return addr
+}
+
+// parseAddr reads an address with or without a port.
+func parseAddr(s string) netip.Addr {
+	if ap, err := netip.ParseAddrPort(s); err == nil {
+		return ap.Addr().Unmap()
+	}
+	if host, _, err := net.SplitHostPort(s); err == nil {
+		s = host
+	}
+	a, err := netip.ParseAddr(strings.TrimSuffix(strings.TrimPrefix(s, "["), "]"))
+	if err != nil {
+		return netip.Addr{}
+	}
+	return a.Unmap()
+}
+
+func within(a netip.Addr, prefixes []netip.Prefix) bool {
+	for _, p := range prefixes {
+		if p.Contains(a) {
+			return true
+		}
+	}
+	return false
+}
+
+// checkResource checks segments that a route's function returned. A resource that no
+// resource caveat could name is refused for every token, also for one without such a
+// caveat.
+func checkResource(segments []string) error {
+	again, err := caveats.SplitResource(strings.Join(segments, "/"))
+	if err != nil {
+		return err
+	}
+	if len(again) != len(segments) {
+		return errors.New("a resource segment that holds a slash")
+	}
+	return nil
 }

@@ -201,20 +201,6 @@ func checkPath(escaped string) error {
 	return nil
 }
 
-// checkResource checks segments that a route's function returned. A resource that no
-// resource caveat could name is refused for every token, also for one without such a
-// caveat.
-func checkResource(segments []string) error {
-	again, err := caveats.SplitResource(strings.Join(segments, "/"))
-	if err != nil {
-		return err
-	}
-	if len(again) != len(segments) {
-		return errors.New("a resource segment that holds a slash")
-	}
-	return nil
-}
-
 // queryPairs calls f for each name and value of a query string. It refuses semicolons,
 // empty pairs and repeated names, and ignores case when it compares names.
 func queryPairs(query string, f func(name, value string) error) error {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/netip"
 	"strings"
@@ -151,59 +150,4 @@ func setCredential(r *http.Request, root *capability.Token, discharges []*capabi
 		r.Header.Add(verify.DischargesHeader, d.Text())
 	}
 	handOnTrace(r)
-}
-
-// ClientAddr returns the caller's address. It is the address of the connection or, if
-// that is a trusted proxy, the last address in X-Forwarded-For that is not a trusted
-// proxy. It is invalid if the address is unknown: behind a proxy that is not configured
-// as trusted, all callers would have the proxy's address. header returns the values of
-// a header field, named in canonical form. The adapters use it.
-func (j *judge) ClientAddr(remote string, header func(name string) []string) netip.Addr {
-	addr := parseAddr(remote)
-	lines := header("X-Forwarded-For")
-	if !within(addr, j.proxies) {
-		if len(lines) > 0 || len(header("Forwarded")) > 0 || len(header("X-Real-Ip")) > 0 {
-			return netip.Addr{}
-		}
-		return addr
-	}
-	addr = netip.Addr{}
-	for i := len(lines) - 1; i >= 0; i-- {
-		for rest := lines[i]; ; {
-			comma := strings.LastIndexByte(rest, ',')
-			addr = parseAddr(strings.Trim(rest[comma+1:], " \t"))
-			if !within(addr, j.proxies) {
-				return addr
-			}
-			if comma < 0 {
-				break
-			}
-			rest = rest[:comma]
-		}
-	}
-	return addr
-}
-
-// parseAddr reads an address with or without a port.
-func parseAddr(s string) netip.Addr {
-	if ap, err := netip.ParseAddrPort(s); err == nil {
-		return ap.Addr().Unmap()
-	}
-	if host, _, err := net.SplitHostPort(s); err == nil {
-		s = host
-	}
-	a, err := netip.ParseAddr(strings.TrimSuffix(strings.TrimPrefix(s, "["), "]"))
-	if err != nil {
-		return netip.Addr{}
-	}
-	return a.Unmap()
-}
-
-func within(a netip.Addr, prefixes []netip.Prefix) bool {
-	for _, p := range prefixes {
-		if p.Contains(a) {
-			return true
-		}
-	}
-	return false
 }

@@ -60,15 +60,6 @@ func (g *Grant) reset() {
 // points returns the number of points in the root's chain.
 func (g *Grant) points() int { return 1 + int(g.layout.Macaroons[0].Last) }
 
-// branchAt returns the branch id of a point of the root.
-func (g *Grant) branchAt(point int) capability.BranchID {
-	if !g.known[point] {
-		g.branches[point] = wire.BranchOf(&g.sigs[point])
-		g.known[point] = true
-	}
-	return g.branches[point]
-}
-
 // ID returns the token's id.
 func (g *Grant) ID() capability.TokenID { return g.id.ID }
 
@@ -336,11 +327,6 @@ type Identity struct {
 	Issued     uint8
 	Audience   []byte
 	Subject    []byte
-}
-
-func parseIdentity(b []byte) (Identity, bool) {
-	w, ok := wire.ParseIdentity(b)
-	return Identity{w.Epoch, w.Generation, w.ID, w.NotAfter, w.Issued, w.Audience, w.Subject}, ok
 }
 
 // Identifier returns a copy that does not alias the token.

@@ -445,3 +445,17 @@ func (v *Verifier) check(cl *Clearance, m int, i uint8) error {
 	}
 	return nil
 }
+
+func parseIdentity(b []byte) (Identity, bool) {
+	w, ok := wire.ParseIdentity(b)
+	return Identity{w.Epoch, w.Generation, w.ID, w.NotAfter, w.Issued, w.Audience, w.Subject}, ok
+}
+
+// branchAt returns the branch id of a point of the root.
+func (g *Grant) branchAt(point int) capability.BranchID {
+	if !g.known[point] {
+		g.branches[point] = wire.BranchOf(&g.sigs[point])
+		g.known[point] = true
+	}
+	return g.branches[point]
+}
