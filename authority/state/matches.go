@@ -21,7 +21,11 @@ func (m *Machine) Reaches(r *revocation.Revocation) (known, credentials bool, er
 	var match func(*tokenEntry) bool
 	switch r.Kind {
 	case revocation.Token, revocation.Branch:
-		match = func(e *tokenEntry) bool { return e.id == r.Token }
+		m.read(func(mem *memory) {
+			e := mem.tokens.find(r.Token)
+			known, credentials = e != nil || mem.mayMiss(r.Audience), e != nil && e.audience == admin && !e.grant
+		})
+		return known, credentials, nil
 	case revocation.Subject:
 		match = func(e *tokenEntry) bool { return e.subject == subject }
 	case revocation.Audience:
