@@ -1,4 +1,4 @@
-# The everyday commands. Everything that CI does is here: .ci/run is make lint test test-clients.
+# The everyday commands. Everything that CI does is here: .ci/run is make lint test test-clients RACE=1.
 
 SHELL       := /bin/bash
 .SHELLFLAGS := -eo pipefail -c
@@ -33,18 +33,19 @@ demo: build ## the main job for real, on one node: issue, narrow, forward, spend
 build: ## build bin/writ, one static binary
 	CGO_ENABLED=0 $(GO) build -trimpath -o bin/writ ./cmd/writ
 
-# The race detector leaves out the arithmetic of signatures and key exchanges, which shares no
-# memory and would take much of the time. Most tests wait a lot, so four packages run at a time.
+# RACE=1 runs the tests under the race detector, which takes twice as long. It leaves out the
+# arithmetic of signatures and key exchanges, which shares no memory.
 ARITHMETIC := $(addprefix crypto/internal/fips140/,edwards25519/... mlkem nistec/... bigmod)
-RACE = GORACE=atexit_sleep_ms=0 $(GO) test -race -vet=off -p 4 -timeout 30m -gcflags=all=-dwarf=false $(ARITHMETIC:%=-gcflags=%=-race=false)
+RACED = $(if $(RACE),-race -gcflags=all=-dwarf=false $(ARITHMETIC:%=-gcflags=%=-race=false))
 
 # The compiler spends much of its time on garbage otherwise.
 test check lint: export GOGC = 400
 
-test: setup ## vet, and run every test under the race detector
+# Most tests wait a lot, so four packages run at a time.
+test: setup ## vet, and run every test; with RACE=1 under the race detector
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo 'run gofmt -w on these'; exit 1; }
 	$(GO) vet ./...
-	$(RACE) ./...
+	GORACE=atexit_sleep_ms=0 $(GO) test -vet=off -p 4 -timeout 30m $(RACED) ./...
 
 check: ## vet, and the tests that need Go alone: what to run after each change
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo 'run gofmt -w on these'; exit 1; }
