@@ -197,7 +197,7 @@ func TestStreamIsExtended(t *testing.T) {
 			}
 		}
 	})
-	s, a := r.start(t, Config{}, grant.Config{TokenLifetime: 8 * time.Second})
+	s, a := r.start(t, Config{}, grant.Config{TokenLifetime: 30 * time.Second})
 	resp, err := direct.RoundTrip(a.request("GET", "$DOCS_URL/events"))
 	check(t, err)
 	defer resp.Body.Close()
