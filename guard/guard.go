@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -157,13 +158,10 @@ func (h *router) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func withoutOverrides(h http.Header) {
-	for _, name := range routed.Overrides {
-		delete(h, name)
-	}
 	for name := range h {
 		// Some frameworks read X_Http_Method as X-Http-Method. nginx drops such headers
 		// too.
-		if strings.IndexByte(name, '_') >= 0 {
+		if strings.IndexByte(name, '_') >= 0 || slices.Contains(routed.Overrides[:], name) {
 			delete(h, name)
 		}
 	}

@@ -1,13 +1,18 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
+	"net"
 	"net/http"
 	"net/url"
+	"strconv"
+	"strings"
 	"time"
 
 	"go.opentelemetry.io/otel/trace"
@@ -16,6 +21,8 @@ import (
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/revocation"
 	"github.com/writ-dev/writ/caveats/attest"
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/propagation"
 )
 
 // Call describes an API call without a method in this package.
@@ -193,4 +200,353 @@ func (c *Client) AttestFinish(ctx context.Context, r *attest.FinishRequest) (*ap
 	k := ask("/v1/attest/finish", r)
 	k.Anonymous = true
 	return Do[api.AttestResponse](ctx, c, k)
+}
+
+// silence is how long the client waits for a node before it also asks another. A leader
+// with a broken network is replaced after about that time, so a call loses no time.
+// Sending a change twice is harmless, since both requests have the same id.
+const silence = 300 * time.Millisecond
+
+// patience returns how long to wait for a node: silence, or several times the usual
+// duration of calls. An overloaded cluster must not receive every call twice.
+func (c *Client) patience() time.Duration { return max(silence, 4*time.Duration(c.typical.Load())) }
+
+// took records the duration of an answered call. Concurrent updates can overwrite each
+// other.
+func (c *Client) took(d time.Duration) {
+	typical := c.typical.Load()
+	c.typical.Store(typical + (int64(d)-typical)/8)
+}
+
+// tries makes the attempts for one call, one after another. Earlier attempts at silent
+// nodes continue in the background and may still succeed.
+type tries struct {
+	c    *Client
+	k    Call
+	id   string
+	body []byte
+
+	node    int           // the node being asked
+	silent  uint16        // nodes that have not answered yet, one bit each
+	answers chan answered // buffered for all attempts, since the call may already have returned
+}
+
+// answered is a node's response, or reports that it is silent.
+type answered struct {
+	node   int
+	silent bool
+	data   []byte
+	err    error
+}
+
+func (c *Client) newTries(k Call, id string, body []byte) *tries {
+	nodes := len(c.bases)
+	return &tries{c: c, k: k, id: id, body: body, node: int(c.first.Load()) % nodes, answers: make(chan answered, c.cfg.Attempts)}
+}
+
+// spare reports whether there is a node that is neither silent nor being asked.
+func (t *tries) spare() bool {
+	return t.silent|1<<t.node != 1<<len(t.c.bases)-1
+}
+
+// next selects the next node. It skips silent nodes if there are others.
+func (t *tries) next() {
+	nodes := len(t.c.bases)
+	choice := t.spare()
+	for t.node = (t.node + 1) % nodes; choice && t.silent&(1<<t.node) != 0; {
+		t.node = (t.node + 1) % nodes
+	}
+}
+
+// run asks the first node on the caller's goroutine, since a new goroutine would have
+// to grow its stack for every call. Only if that node stays silent does another
+// goroutine try the other nodes.
+func (t *tries) run(ctx context.Context, span trace.Span) ([]byte, error) {
+	if len(t.c.bases) == 1 { // there is no other node to try
+		return t.goOn(ctx, span, t.ask(ctx, t.node))
+	}
+	trying, cancel := context.WithCancel(ctx)
+	defer cancel()
+	type outcome struct {
+		data []byte
+		err  error
+	}
+	first, settled := t.node, make(chan outcome, 1)
+	silent := time.AfterFunc(t.c.patience(), func() {
+		defer cancel() // cancel the attempt at the silent node
+		data, err := t.goOn(ctx, span, answered{node: first, silent: true})
+		settled <- outcome{data, err}
+	})
+	a := t.ask(trying, first)
+	if silent.Stop() {
+		return t.goOn(ctx, span, a)
+	}
+	t.answers <- a
+	o := <-settled
+	return o.data, o.err
+}
+
+// ask makes one attempt at one node.
+func (t *tries) ask(ctx context.Context, node int) answered {
+	began := time.Now()
+	data, err := t.c.attempt(ctx, t.k, t.c.bases[node], t.id, t.body)
+	if err == nil {
+		t.c.took(time.Since(began))
+	}
+	return answered{node: node, data: data, err: err}
+}
+
+// askNext asks the selected node and waits for the result.
+func (t *tries) askNext(ctx context.Context) answered {
+	node := t.node
+	if len(t.c.bases) == 1 {
+		return t.ask(ctx, node)
+	}
+	go func() { t.answers <- t.ask(ctx, node) }()
+	return t.await(node)
+}
+
+// goOn processes the first node's result, and makes further attempts as needed.
+func (t *tries) goOn(ctx context.Context, span trace.Span, a answered) ([]byte, error) {
+	c, nodes := t.c, len(t.c.bases)
+	trying, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var last, open error // last: to report; open: of an attempt that may have made the change
+	failed := func(err error) {
+		// A node's answer tells more than a node that could not be reached.
+		if _, refused := errors.AsType[*api.Error](last); !refused || errors.As(err, new(*api.Error)) {
+			last = err
+		}
+	}
+	for attempt := range c.cfg.Attempts {
+		if attempt > 0 {
+			a = t.askNext(trying)
+		}
+		base := c.bases[t.node]
+		if a.silent {
+			span.AddEvent("silent", trace.WithAttributes(attribute.String("server.address", base)))
+			c.log.LogAttrs(ctx, levelRetry, "a node of the authority is silent", strAttr("node", base), strAttr("path", t.k.Path))
+			open = fmt.Errorf("%s: no answer in %v", strings.TrimPrefix(base, "https://"), c.patience())
+			failed(open)
+			t.silent |= 1 << t.node
+			t.next()
+			continue
+		}
+		if a.err == nil {
+			c.first.Store(uint32(a.node))
+			return a.data, nil
+		}
+		failed(a.err)
+		if unknown(a.err) {
+			open = a.err
+		}
+		wait, again := retryIn(a.err, attempt/nodes)
+		if !again {
+			return nil, t.refusal(a.err, open)
+		}
+		if e, refused := errors.AsType[*api.Error](a.err); (!refused || elsewhere(e)) && attempt%nodes != nodes-1 {
+			wait = 0 // another node may be available
+		}
+		t.next()
+		if attempt == c.cfg.Attempts-1 {
+			break
+		}
+		span.AddEvent("retry", trace.WithAttributes(attribute.String("server.address", base), codeAttr(a.err)))
+		c.log.LogAttrs(ctx, levelRetry, "calling the authority again", errAttr(a.err), durAttr(wait), strAttr("path", t.k.Path))
+		if data, err := t.pause(ctx, wait); err != nil {
+			return nil, fmt.Errorf("%w; last: %w", err, last)
+		} else if data != nil {
+			return data, nil
+		}
+	}
+	if _, refused := errors.AsType[*api.Error](last); refused {
+		return nil, t.refusal(last, open)
+	}
+	return nil, fmt.Errorf("%w (tried %s): %w", ErrUnreachable, strings.Join(c.bases, ", "), last)
+}
+
+// refusal returns the error for a refused change. If an earlier attempt has an unknown
+// outcome, so has the change: a silent node may still make it.
+func (t *tries) refusal(last, open error) error {
+	if _, refused := errors.AsType[*api.Error](last); !refused || !t.k.changes() || open == nil || unknown(last) {
+		return last
+	}
+	return &api.Error{Code: api.CodeIndeterminate, Status: http.StatusServiceUnavailable,
+		Detail: fmt.Sprintf("the change may or may not have been made: %v; then %v", open, last)}
+}
+
+// unknown reports whether a change may have been made despite the error.
+func unknown(err error) bool {
+	if e, refused := errors.AsType[*api.Error](err); refused {
+		return e.Code == api.CodeIndeterminate
+	}
+	op, ok := errors.AsType[*net.OpError](err)
+	return (!ok || op.Op != "dial") && !errors.Is(err, ErrFingerprint) // a foreign server received nothing
+}
+
+// await waits for the node's result, or a success from a silent node. After patience,
+// it reports the node as silent if another one is available.
+func (t *tries) await(node int) answered {
+	patience := time.NewTimer(t.c.patience())
+	defer patience.Stop()
+	for due := false; ; {
+		if due && t.spare() {
+			return answered{node: node, silent: true}
+		}
+		select {
+		case a := <-t.answers:
+			if a.node == node || a.err == nil {
+				return a
+			}
+			t.silent &^= 1 << a.node
+		case <-patience.C:
+			due = true
+		}
+	}
+}
+
+// pause waits before the next attempt. If a silent node succeeds in the meantime, it
+// returns that response.
+func (t *tries) pause(ctx context.Context, wait time.Duration) ([]byte, error) {
+	if wait <= 0 {
+		return nil, ctx.Err()
+	}
+	timer := time.NewTimer(wait)
+	defer timer.Stop()
+	for {
+		select {
+		case <-timer.C:
+			return nil, nil
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case a := <-t.answers:
+			if a.err == nil {
+				t.c.first.Store(uint32(a.node))
+				return a.data, nil
+			}
+			t.silent &^= 1 << a.node
+		}
+	}
+}
+
+// request creates the HTTP request for one attempt.
+func (c *Client) request(ctx context.Context, k Call, base, id string, body []byte) (*http.Request, error) {
+	target := base + k.Path
+	if len(k.Query) != 0 {
+		target += "?" + k.Query.Encode()
+	}
+	var r io.Reader
+	if body != nil {
+		r = bytes.NewReader(body)
+	}
+	req, err := http.NewRequestWithContext(ctx, k.Method, target, r)
+	if err != nil {
+		return nil, err
+	}
+	if body != nil {
+		req.Header.Set("Content-Type", "application/json")
+	}
+	if id != "" {
+		req.Header.Set(api.HeaderRequestID, id)
+	}
+	if !k.Anonymous {
+		text, err := c.token(ctx)
+		if err != nil {
+			return nil, err
+		}
+		req.Header.Set("Authorization", "Bearer "+text)
+	}
+	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(req.Header))
+	return req, nil
+}
+
+func (c *Client) attempt(ctx context.Context, k Call, base, id string, body []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
+	defer cancel()
+	req, err := c.request(ctx, k, base, id, body)
+	if err != nil {
+		return nil, &fatalError{err}
+	}
+	resp, err := c.lanes[laneCalls].Do(req)
+	if err != nil {
+		return nil, networkError(base, err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode/100 != 2 {
+		return nil, problem(resp)
+	}
+	data, err := io.ReadAll(io.LimitReader(resp.Body, c.cfg.MaxResponse+1))
+	if err != nil {
+		return nil, networkError(base, err)
+	}
+	if int64(len(data)) > c.cfg.MaxResponse {
+		return nil, &fatalError{malformed(base, errors.New("the body is over the bound"))}
+	}
+	return data, nil
+}
+
+// problem reads a refusal. If the response is not a problem document, its status
+// determines the code.
+func problem(resp *http.Response) error {
+	var p api.Problem
+	data, err := io.ReadAll(io.LimitReader(resp.Body, 64<<10))
+	if err != nil || !strings.HasPrefix(resp.Header.Get("Content-Type"), "application/problem+json") ||
+		api.Decode(data, &p) != nil || p.Code == "" {
+		p = api.Problem{Code: api.CodeInternal, Detail: "the answer is no problem document: HTTP " + strconv.Itoa(resp.StatusCode)}
+		if resp.StatusCode/100 == 5 {
+			p.Code = capability.CodeUnavailable
+		}
+	}
+	e := &api.Error{Code: p.Code, Detail: p.Detail, Hint: p.Hint, Status: resp.StatusCode, Reference: p.Reference}
+	if s, err := strconv.ParseUint(resp.Header.Get("Retry-After"), 10, 16); err == nil {
+		e.RetryAfter = time.Duration(s) * time.Second
+	}
+	return e
+}
+
+// elsewhere reports whether another node may be able to answer, or the same one a
+// moment later: the node has no leader, is behind, or is shutting down.
+func elsewhere(e *api.Error) bool {
+	switch e.Code {
+	case api.CodeNotLeader, api.CodeIndeterminate:
+		return true
+	case capability.CodeStaleRevocations, capability.CodeUnavailable:
+		return e.Status == http.StatusServiceUnavailable
+	}
+	return false
+}
+
+// malformed returns the error for an unreadable response.
+func malformed(addr string, err error) error {
+	return fmt.Errorf("%w from %s: %v", ErrResponse, addr, err)
+}
+
+// fatalError marks an error that a retry cannot fix.
+type fatalError struct{ error }
+
+func (e *fatalError) Unwrap() error { return e.error }
+
+// networkError removes the URL that net/http adds, to keep the message readable.
+func networkError(base string, err error) error {
+	if u, ok := errors.AsType[*url.Error](err); ok {
+		err = u.Err
+	}
+	return fmt.Errorf("%s: %w", strings.TrimPrefix(base, "https://"), err)
+}
+
+// retryIn returns how long to wait before a retry, and whether to retry. round counts
+// how often all nodes have been tried.
+func retryIn(err error, round int) (time.Duration, bool) {
+	backoff := min(50*time.Millisecond<<min(round, 10), maxBackoff)
+	backoff = backoff/2 + rand.N(backoff/2+1)
+	if e, ok := errors.AsType[*api.Error](err); ok && elsewhere(e) {
+		return backoff, true // a new leader is elected faster than Retry-After can express
+	} else if ok {
+		return max(backoff, min(e.RetryAfter, maxBackoff)),
+			e.Code == api.CodeOverloaded || e.Status == http.StatusBadGateway || e.Status == http.StatusGatewayTimeout
+	}
+	if _, ok := errors.AsType[*fatalError](err); ok || errors.Is(err, context.Canceled) {
+		return 0, false
+	}
+	return backoff, true
 }

@@ -1,5 +1,14 @@
 package server
 
+import (
+	"context"
+	"net/netip"
+	"sync"
+
+	"github.com/writ-dev/writ/authority/state"
+	"golang.org/x/sync/semaphore"
+)
+
 // laneKind selects the limit that a call counts against. Each kind has its own, so
 // revocations and leases never wait behind issues. Calls without a credential have
 // their own lane, so that they never delay an operator's calls.
@@ -56,4 +65,104 @@ func (x *exchange) lane() laneKind {
 		return laneStrangers
 	}
 	return x.route.lane
+}
+
+// room limits one resource (calls in progress, memory, feeds, handshakes), in total and
+// per caller, so that no caller can shut out the others. A nil room has no limit.
+type room struct {
+	all       *semaphore.Weighted
+	strangers *semaphore.Weighted // the part of all that strangers share; nil: no limit
+	share     int64
+	shed      bool // refuse at once instead of waiting
+
+	mu     sync.Mutex
+	guests map[caller]*guest // guarded by mu
+}
+
+// caller identifies whose share a call uses: the subject of a genuine credential, or
+// else the IP address.
+type caller struct {
+	subject  string
+	narrowed bool // the credential has caveats that a holder added
+	address  netip.Prefix
+}
+
+// guest is one caller's share of a room.
+type guest struct {
+	taken *semaphore.Weighted
+	lent  *semaphore.Weighted // the half of taken that narrowed and issued credentials can use
+	calls int                 // calls that use the share or wait for it
+}
+
+func newRoom(size, share int, shed bool) *room {
+	return &room{all: semaphore.NewWeighted(int64(size)), share: int64(min(size, share)), shed: shed, guests: make(map[caller]*guest)}
+}
+
+// aQuarter returns the usual share of one caller: it takes four callers to fill a room.
+func aQuarter(size int) int { return max(1, size/4) }
+
+// stranger returns the caller for an address without a credential. An IPv6 /64 is one
+// caller, since any host can use all of its addresses.
+func stranger(address netip.Addr) caller {
+	bits := 32
+	if address.Is6() {
+		bits = 64
+	}
+	p, _ := address.Prefix(bits) // zero for an invalid address; all of those share one caller
+	return caller{address: p}
+}
+
+// enter takes n units for a caller, until leave is called. It returns false if the room
+// is full, or if ctx ends first.
+func (r *room) enter(ctx context.Context, c caller, n int64) (leave func(), ok bool) {
+	if r == nil {
+		return func() {}, true
+	}
+	// An operator can issue itself as many credentials as it likes.
+	account := caller{subject: state.Account(c.subject), address: c.address}
+	g := r.guest(account)
+	limits := []*semaphore.Weighted{g.taken, r.all}
+	switch {
+	case c != account:
+		limits = []*semaphore.Weighted{g.lent, g.taken, r.all}
+	case c.subject == "" && r.strangers != nil:
+		limits = []*semaphore.Weighted{g.taken, r.strangers, r.all}
+	}
+	release := func(taken []*semaphore.Weighted) {
+		for _, limit := range taken {
+			limit.Release(n)
+		}
+		r.forget(account, g)
+	}
+	for i, limit := range limits {
+		if !r.take(ctx, limit, n) {
+			release(limits[:i])
+			return nil, false
+		}
+	}
+	return func() { release(limits) }, true
+}
+
+func (r *room) take(ctx context.Context, from *semaphore.Weighted, n int64) bool {
+	return from.TryAcquire(n) || !r.shed && from.Acquire(ctx, n) == nil
+}
+
+func (r *room) guest(c caller) *guest {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	g := r.guests[c]
+	if g == nil {
+		g = &guest{taken: semaphore.NewWeighted(r.share), lent: semaphore.NewWeighted((r.share + 1) / 2)}
+		r.guests[c] = g
+	}
+	g.calls++
+	return g
+}
+
+func (r *room) forget(c caller, g *guest) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if g.calls--; g.calls == 0 {
+		delete(r.guests, c)
+	}
 }
