@@ -495,10 +495,7 @@ func (a *Authority) ClusterToken(ctx context.Context, c Call, req *api.ClusterTo
 	case req.TTLSeconds < 0 || req.TTLSeconds > int64(maxClusterTokenTTL/time.Second):
 		return nil, invalid("ttl_seconds: at most 7 days")
 	}
-	bindings, err := c.bindings()
-	if err != nil {
-		return nil, err
-	}
+	bindings := c.bindings()
 	token, err := a.joinSecret(c, "a node")
 	if err != nil {
 		return nil, err

@@ -169,7 +169,7 @@ func (a *Authority) register(ctx context.Context, l propose.Lane, c Call, m *min
 func header(kind state.Kind, c Call) state.Header {
 	return state.Header{
 		Kind: kind, Request: c.Request, Body: c.Body,
-		Actor: state.Actor{Name: c.Name, Token: c.Token, Branches: c.Branches, Audience: c.Audience},
+		Actor: state.Actor{Name: c.Name, Token: c.Token, Branches: c.Branches, Audience: c.Audience, Needs: c.needs()},
 	}
 }
 
@@ -181,20 +181,24 @@ func (c *Caller) unlimited() bool {
 	return c.Token == (capability.TokenID{}) && c.Name == state.SystemActor || c.Name == state.RootSubject && len(c.Branches) == 1
 }
 
-// bindings returns the holder keys and devices in the caller's credential and its discharges.
-func (c *Caller) bindings() (names []string, err error) {
+// needs returns state.Actor.Needs for the caller.
+func (c *Caller) needs() (needs []string) {
 	if c.Credential == nil {
-		return nil, nil
+		return nil
 	}
 	in, err := c.Credential.Inspect()
 	if err != nil {
-		return nil, serviceError(err)
+		return []string{""} // no key meets this
 	}
 	for _, condition := range only(firstParty(allCaveats(in)), "holder", "device") {
-		names = append(names, strings.Fields(condition)[1:]...)
+		_, names, _ := strings.Cut(condition, " ")
+		needs = append(needs, names)
 	}
-	return distinct(names), nil
+	return distinct(needs)
 }
+
+// bindings returns the holder keys and devices in the caller's credential and its discharges.
+func (c *Caller) bindings() []string { return distinct(strings.Fields(strings.Join(c.needs(), " "))) }
 
 // Issue issues a token. The token is committed before it is returned.
 //

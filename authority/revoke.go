@@ -130,7 +130,10 @@ func (a *Authority) revoke(ctx context.Context, c Call, body revocation.Revocati
 // leader continues.
 func (a *Authority) reachRest(ctx context.Context, result any) (reached int, err error) {
 	r, _ := result.(*state.RevokeResult)
-	for more := r != nil && r.More; more; {
+	if r == nil || !r.More {
+		return 0, nil
+	}
+	for more, last := true, a.machine.LastPass(); more; {
 		value, err := a.proposer.Propose(ctx, &propose.Change{
 			Lane:   propose.LaneRevoke,
 			Header: header(state.KindReach, system()),
@@ -143,7 +146,7 @@ func (a *Authority) reachRest(ctx context.Context, result any) (reached int, err
 			}
 		}
 		step := value.(*state.ReachResult)
-		reached, more = reached+step.Reached, step.More
+		reached, more = reached+step.Reached, step.More && step.Passes < last
 	}
 	return reached, nil
 }

@@ -36,10 +36,7 @@ func (a *Authority) AddService(ctx context.Context, c Call, req *api.ServiceRequ
 	}); err != nil {
 		return nil, err
 	}
-	bindings, err := c.bindings()
-	if err != nil {
-		return nil, err
-	}
+	bindings := c.bindings()
 	secret, err := a.joinSecret(c, req.Name)
 	if err != nil {
 		return nil, err

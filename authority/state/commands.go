@@ -188,6 +188,9 @@ type Actor struct {
 	Token    capability.TokenID    `cbor:"2,keyasint,omitzero"`  // zero for the node itself
 	Branches []capability.BranchID `cbor:"3,keyasint,omitempty"` // points of the credential's chain
 	Audience string                `cbor:"4,keyasint,omitempty"` // of the credential
+	// Needs has an element for each holder and device condition of the presented credential and its
+	// discharges: the device, or the keys with spaces between them.
+	Needs []string `cbor:"5,keyasint,omitempty"`
 }
 
 // credential returns the actor's credential as a parent for other records, or nil for the node

@@ -175,7 +175,7 @@ func (l *least) sorted() [][]byte {
 func (a *applier) expireTokens(t int64) (tokens, leases int) {
 	var ids least
 	for i := range a.tokens.slots {
-		if e := &a.tokens.slots[i]; e.expires(t) {
+		if e := &a.tokens.slots[i]; e.expires(t) && (e.child == 0 || !a.reaching()) {
 			ids.add("", e.id[:])
 		}
 	}
@@ -187,6 +187,10 @@ func (a *applier) expireTokens(t int64) (tokens, leases int) {
 		e := a.tokens.find(id)
 		if e == nil {
 			i++ // it went with its last child
+			continue
+		}
+		if a.reaching() && (e.child != 0 || a.parentRevoked(e)) {
+			i++ // a pass still needs the record, for its children or its join secrets
 			continue
 		}
 		tokens++
@@ -240,6 +244,9 @@ func (a *applier) inheritJoins(issuers map[capability.TokenID]*Parent) {
 }
 
 func (a *applier) expireRevocations(t int64) int {
+	if a.reaching() {
+		t = min(t, a.meta.Pass.Since) // a pass finds tokens by the revocations of their parents
+	}
 	r := &a.revoked
 	var ended least
 	token, branch := string(revocation.Token.Prefix()), string(revocation.Branch.Prefix())

@@ -58,6 +58,7 @@ func (a *applier) endOtherRuns(h *Header, run *TokenRecord) {
 		a.revokeDerived(h, a.tokens.find(id), reason)
 		reached, _ := a.reach(h, &RevocationRecord{Revocation: revocation.Revocation{Kind: revocation.Token, Token: id, Reason: reason}})
 		a.audit(h, auditRecord{Action: "revoke", Kind: string(revocation.Token), Token: id.String(), Reason: reason, Reached: reached})
+		a.endJoins()
 	}
 }
 

@@ -61,6 +61,7 @@ type Machine struct {
 	cfg     Config
 	db      atomic.Pointer[bolt.DB]
 	applied atomic.Uint64
+	step    stepSize
 
 	set *revocation.Set // has its own lock
 
@@ -109,6 +110,7 @@ func Open(cfg Config) (*Machine, error) {
 	}
 	set := revocation.New()
 	m := &Machine{cfg: cfg, set: set, mem: newMemory(cfg.Events, set), changed: make(chan struct{}), news: make(chan struct{})}
+	m.step = stepSize{maxReach, maxReachScan}
 	m.db.Store(db)
 	return m, nil
 }
@@ -130,6 +132,7 @@ type applier struct {
 	*memory
 	w       writer
 	sink    AuditSink
+	step    stepSize
 	index   uint64
 	records [][]byte // audit records of the present entry
 }
@@ -155,7 +158,7 @@ func (m *Machine) Apply(batch []raftstore.Entry) []any {
 func (m *Machine) applyBatch(tx *bolt.Tx, batch []raftstore.Entry, results []any) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	a := &applier{memory: m.mem, sink: m.cfg.Audit}
+	a := &applier{memory: m.mem, sink: m.cfg.Audit, step: m.step}
 	a.w = writer{tx, &a.meta.Content}
 	for i, e := range batch {
 		results[i] = a.entry(e)
@@ -269,7 +272,7 @@ func (a *applier) checkActor(h *Header, body any) error {
 	if r, ok := body.(*revocation.Revocation); ok && r.Token == h.Actor.Token {
 		return nil // a revoked credential may still revoke itself
 	}
-	if a.isRevoked(e, h.Actor.Branches) || e.holders && a.allHoldersRevoked(a.record(e.id)) {
+	if a.isRevoked(e, h.Actor.Branches) || e.holders && a.allHoldersRevoked(a.record(e.id)) || a.needsRevoked(&h.Actor) || a.lostItsKey(e) {
 		return refuse(capability.CodeRevoked, "the credential was revoked")
 	}
 	return nil

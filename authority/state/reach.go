@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/writ-dev/writ/authority/api"
@@ -17,13 +18,40 @@ const (
 	maxReachScan = 1 << 15 // tokens that one Reach checks
 )
 
+// stepSize holds these two limits. Tests make them small.
+type stepSize struct{ reach, scan int }
+
+// pass is one walk through the registry, in the order of the ids. A pass is never set back: a
+// revocation that arrives during one waits for the next. So each revocation is complete after two
+// passes, whatever other callers revoke. The zero pass is none.
+type pass struct {
+	At    capability.TokenID `cbor:"1,keyasint"` // the first token that is still to be checked
+	Since int64              `cbor:"2,keyasint"` // time of the oldest revocation that waits for it, Unix ms
+}
+
+func (m *memory) reaching() bool { return m.meta.Pass != pass{} }
+
+// schedule makes the next pass that begins check all tokens from an id on.
+func (a *applier) schedule(h *Header, from capability.TokenID) {
+	p := &a.meta.Pass
+	if a.reaching() {
+		p.Since = min(p.Since, h.now()) // a clock may have gone back
+		p = &a.meta.NextPass
+	}
+	if *p == (pass{}) || slices.Compare(from[:], p.At[:]) < 0 {
+		p.At = from
+	}
+	p.Since = min(cmp.Or(p.Since, h.now()), h.now())
+}
+
 // Reach continues to revoke tokens that were derived from revoked ones. Result: *ReachResult.
 type Reach struct{}
 
 // ReachResult is the result of one step.
 type ReachResult struct {
 	Reached int
-	More    bool // there are more tokens to check
+	More    bool   // there are more tokens to check
+	Passes  uint64 // the number of complete passes
 }
 
 // derivedFrom returns the revoked tokens that others were derived from. If finding them takes
@@ -50,7 +78,7 @@ func (a *applier) derivedFrom(rec *RevocationRecord) (roots []capability.TokenID
 	default:
 		return nil, true
 	}
-	if len(a.tokens.parents) > maxReachScan {
+	if len(a.tokens.parents) > a.step.scan {
 		return nil, false
 	}
 	return a.tokens.withChildren(selected), true
@@ -63,7 +91,7 @@ func (a *applier) reach(h *Header, rec *RevocationRecord) (reached []string, mor
 	for first := true; ok && len(roots) > 0; first = false {
 		var next []capability.TokenID
 		for _, root := range roots {
-			children, all := a.tokens.children(root, maxReach-len(reached))
+			children, all := a.tokens.children(root, a.step.reach-len(reached))
 			if !all {
 				ok = false
 				break
@@ -91,16 +119,14 @@ func (a *applier) reach(h *Header, rec *RevocationRecord) (reached []string, mor
 	if rec.Token != (capability.TokenID{}) {
 		from = firstOf(rec.Token)
 	}
-	if a.meta.Reach == (capability.TokenID{}) || slices.Compare(from[:], a.meta.Reach[:]) < 0 {
-		a.meta.Reach = from
-	}
+	a.schedule(h, from)
 	return reached, true
 }
 
 // reachingBelow reports whether Reach commands may still have to revoke tokens that were derived
 // from a revoked token. nil stands for any token.
 func (a *applier) reachingBelow(e *tokenEntry) bool {
-	return a.meta.Reach != (capability.TokenID{}) && (e == nil || e.child != 0)
+	return a.reaching() && (e == nil || e.child != 0)
 }
 
 // firstOf returns the lowest id of a token's millisecond. Derived tokens have a later id, or
@@ -124,14 +150,14 @@ func (a *applier) reachOn(h *Header, _ *Reach) (*ReachResult, error) {
 	if h.Actor.Name != SystemActor {
 		return nil, refuse(api.CodeInvalid, "only the authority goes on by itself")
 	}
-	if a.meta.Reach == (capability.TokenID{}) {
+	if !a.reaching() {
 		return new(ReachResult), nil
 	}
 	var reached []string
 	c := a.w.tx.Bucket(bucketTokens).Cursor()
-	from := a.meta.Reach
+	from := a.meta.Pass.At
 	k, _ := c.Seek(from[:])
-	for scanned := 0; k != nil && scanned < maxReachScan && len(reached) < maxReach; scanned++ {
+	for scanned := 0; k != nil && scanned < a.step.scan && len(reached) < a.step.reach; scanned++ {
 		id := capability.TokenID(k)
 		if e := a.tokens.find(id); a.parentRevoked(e) {
 			a.revokeDerived(h, e, "what it was derived from was revoked")
@@ -145,14 +171,16 @@ func (a *applier) reachOn(h *Header, _ *Reach) (*ReachResult, error) {
 		k, _ = c.Next()
 	}
 	a.endJoins()
-	a.meta.Reach = capability.TokenID{}
 	if k != nil {
-		a.meta.Reach = capability.TokenID(k)
+		a.meta.Pass.At = capability.TokenID(k)
+	} else {
+		a.meta.Pass, a.meta.NextPass = a.meta.NextPass, pass{}
+		a.meta.Passes++
 	}
 	if len(reached) > 0 {
 		a.audit(h, auditRecord{Action: "revoke", Kind: "derived", Reached: reached})
 	}
-	return &ReachResult{Reached: len(reached), More: k != nil}, nil
+	return &ReachResult{Reached: len(reached), More: a.reaching(), Passes: a.meta.Passes}, nil
 }
 
 // parentRevoked reports whether a token's parent is revoked and the token itself is not.
@@ -173,6 +201,19 @@ func (a *applier) parentRevoked(e *tokenEntry) bool {
 
 // Reaching reports whether Reach commands have work to do.
 func (m *Machine) Reaching() (more bool) {
-	m.read(func(mem *memory) { more = mem.meta.Reach != capability.TokenID{} })
+	m.read(func(mem *memory) { more = mem.reaching() })
 	return more
+}
+
+// LastPass returns the value of ReachResult.Passes at which all revocations so far are complete.
+func (m *Machine) LastPass() (n uint64) {
+	m.read(func(mem *memory) {
+		n = mem.meta.Passes
+		for _, p := range []pass{mem.meta.Pass, mem.meta.NextPass} {
+			if p != (pass{}) {
+				n++
+			}
+		}
+	})
+	return n
 }

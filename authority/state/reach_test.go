@@ -154,3 +154,55 @@ func TestJoinsEndWithAncestorOfDeletedMaker(t *testing.T) {
 		}
 	}
 }
+
+// A holder revokes one more branch of a large tree before each step. Another revocation is still
+// complete after two passes.
+func TestNoRevocationSetsAnotherBack(t *testing.T) {
+	r := formed(t)
+	r.m.step = stepSize{reach: 4, scan: 4}
+	var tops []capability.TokenID
+	var leaf capability.TokenID
+	for i := range 2 {
+		tops = append(tops, r.issue("top", "corp", "agent"))
+		for range 19 {
+			leaf = r.derive("child", tops[i], "chain")
+		}
+	}
+	revoke := func(id capability.TokenID, branch string) {
+		r.must(KindRevoke, &revocation.Revocation{Kind: revocation.Branch, Token: id, Branch: bits(branch), Reason: "stolen"})
+	}
+	revoke(tops[0], "first")
+	revoke(tops[1], "chain")
+	last, passes := r.m.LastPass(), uint64(0)
+	for i := range 2 * 40 / 4 {
+		revoke(tops[0], fmt.Sprint(i))
+		passes = r.must(KindReach, &Reach{}).(*ReachResult).Passes
+	}
+	if passes < last || !r.m.IsRevoked(leaf, nil) {
+		t.Errorf("%d of %d passes are complete; the last token is revoked: %v", passes, last, r.m.IsRevoked(leaf, nil))
+	}
+}
+
+// The cluster stops before the steps of a revocation, for longer than the revoked credential
+// lives. The credentials that were renewed from it live longer.
+func TestExpiryWaitsForTheSteps(t *testing.T) {
+	r := formed(t)
+	r.m.step.reach = 1
+	r.must(KindAddService, &AddService{Name: "s", Audiences: []string{"corp"}, JoinHash: Digest{1}, JoinUntil: r.stamp + 1000})
+	stolen := r.record("stolen", "writ", "service:s")
+	r.must(KindJoinService, &JoinService{Name: "s", Hash: Digest{1}, Record: stolen})
+	var renewed TokenRecord
+	for range 2 {
+		renewed = r.record("renewed", "writ", "service:s")
+		renewed.NotAfter += 3_600_000
+		must(r.as(Actor{Name: "service:s", Audience: "writ", Token: stolen.ID}, capability.TokenID{}, Digest{}, KindJoinService, &JoinService{Name: "s", Record: renewed}))
+	}
+	r.must(KindRevoke, &revocation.Revocation{Kind: revocation.Token, Token: stolen.ID, Reason: "stolen"})
+	r.stamp = stolen.NotAfter + 1
+	r.must(KindExpire, &Expire{T: r.stamp})
+	for r.must(KindReach, &Reach{}).(*ReachResult).More {
+	}
+	if !r.m.IsRevoked(renewed.ID, nil) {
+		t.Error("the renewed credential lives")
+	}
+}

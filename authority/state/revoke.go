@@ -2,6 +2,7 @@ package state
 
 import (
 	"slices"
+	"strings"
 
 	bolt "go.etcd.io/bbolt"
 
@@ -143,6 +144,20 @@ func (a *applier) anyHolderRevoked(r *TokenRecord) bool {
 // allHoldersRevoked checks a credential in use. Any of its other holders may still use it.
 func (a *applier) allHoldersRevoked(r *TokenRecord) bool {
 	return !slices.ContainsFunc(r.Holders, func(h string) bool { return !a.holderRevoked(h) })
+}
+
+// needsRevoked reports whether an actor needs a revoked device, or one of some keys that are all
+// revoked. Holders and discharges add such conditions, so the credential's record lacks them.
+func (a *applier) needsRevoked(actor *Actor) bool {
+	return slices.ContainsFunc(actor.Needs, func(need string) bool {
+		return !slices.ContainsFunc(strings.Fields(need), func(name string) bool { return !a.bindingRevoked(actor.Token, []string{name}) })
+	})
+}
+
+// lostItsKey reports whether a token is a credential or a grant of an earlier incarnation. A
+// restore replaces their key, and writes no revocation for them.
+func (m *memory) lostItsKey(e *tokenEntry) bool {
+	return m.isBygone(e.id) && e.audience == nameHash(api.AdminAudience)
 }
 
 // CheckRevoke checks a revocation that an operator or a holder requests.

@@ -8,8 +8,6 @@ import (
 	"os"
 
 	bolt "go.etcd.io/bbolt"
-
-	"github.com/writ-dev/writ/capability"
 )
 
 // The buckets of the state file hold all replicated data. A Machine's memory is an index over
@@ -47,10 +45,13 @@ type meta struct {
 	Content     Digest `cbor:"8,keyasint"`
 	ClusterKey  uint32 `cbor:"9,keyasint,omitempty"`  // number of the cluster key in force
 	Revived     int64  `cbor:"10,keyasint,omitempty"` // stamp of the last Revive: no calls can be leased on earlier tokens
-	// Reach is the first token that Reach commands still have to check; zero: none.
-	Reach   capability.TokenID `cbor:"11,keyasint,omitzero"`
-	Ahead   int64              `cbor:"12,keyasint,omitempty"` // how far MinStamp is ahead of the last proposer's clock, in milliseconds
-	Expired int64              `cbor:"13,keyasint,omitempty"` // records that ended before this are deleted, Unix milliseconds
+	Ahead       int64  `cbor:"12,keyasint,omitempty"` // how far MinStamp is ahead of the last proposer's clock, in milliseconds
+	Expired     int64  `cbor:"13,keyasint,omitempty"` // records that ended before this are deleted, Unix milliseconds
+
+	// The work of Reach commands.
+	Pass     pass   `cbor:"20,keyasint,omitzero"`
+	NextPass pass   `cbor:"21,keyasint,omitzero"`
+	Passes   uint64 `cbor:"22,keyasint,omitempty"` // complete ones
 }
 
 // mmapSize is the address space that a state file reserves, in bytes. It uses no memory. bbolt

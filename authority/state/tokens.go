@@ -218,6 +218,8 @@ func (a *applier) checkRecord(h *Header, r *TokenRecord) error {
 	case slices.ContainsFunc(r.Devices, a.deviceEnded):
 		// The proposer cannot see a revocation in the same log entry, and its cut-off misses this token.
 		return refuse(capability.CodeRevoked, "the token's device was revoked")
+	case slices.ContainsFunc(r.Holders, a.holderRevoked): // the token could outlive that revocation
+		return refuse(capability.CodeRevoked, "the token's key was revoked")
 	}
 	return a.checkMints(h, r)
 }
@@ -257,7 +259,9 @@ func (a *applier) checkParent(h *Header, r *TokenRecord) error {
 	case r.NotAfter > p.notAfter:
 		return refuse(api.CodeInvalid, "a derived token cannot outlive the one it is derived from")
 	case a.isRevoked(p, r.Parent.Branches) || p.holders && a.anyHolderRevoked(a.record(p.id)),
-		slices.ContainsFunc(r.Parent.Holders, a.holderRevoked):
+		slices.ContainsFunc(r.Parent.Holders, a.holderRevoked), a.lostItsKey(p),
+		// The new token would be newer than the cut-off of a forgotten device. checkActor covers an actor's own devices.
+		p.id != h.Actor.Token && a.bindingRevoked(p.id, r.Devices):
 		return refuse(capability.CodeRevoked, "the token that it is derived from was revoked")
 	}
 	return a.checkOwned(r)

@@ -367,6 +367,9 @@ func (a *Actor) appendTo(b []byte) []byte {
 	if a.Audience != "" {
 		m.text(4, a.Audience)
 	}
+	if len(a.Needs) != 0 {
+		m.texts(5, a.Needs)
+	}
 	return m.b
 }
 
@@ -385,6 +388,10 @@ func (a *Actor) readFrom(r *reader) {
 	if f.has(4) {
 		a.Audience = r.text()
 		f.some(a.Audience != "")
+	}
+	if f.has(5) {
+		a.Needs = r.texts()
+		f.some(len(a.Needs) != 0)
 	}
 	f.close()
 }
