@@ -22,7 +22,7 @@ CHECK     := ./capability/... ./caveats ./caveats/pop ./guard/... ./authority/ap
 CLIENTS   := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/writ-clients
 
 .DEFAULT_GOAL := help
-.PHONY: help demo build check test test-clients lint vuln release bench bench-attest bench-grants bench-cluster bench-gateway bench-log fuzz cover setup chaos
+.PHONY: help demo build build-policy check test test-clients lint vuln release bench bench-attest bench-grants bench-cluster bench-gateway bench-log fuzz cover setup chaos
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' $(MAKEFILE_LIST) | expand -t 15
@@ -32,6 +32,9 @@ demo: build ## the main job for real, on one node: issue, narrow, forward, spend
 
 build: ## build bin/writ, one static binary
 	CGO_ENABLED=0 $(GO) build -trimpath -o bin/writ ./cmd/writ
+
+build-policy: ## build bin/writ-policy, which a node needs for a Rego policy of your own
+	CGO_ENABLED=0 $(GO) -C cmd/writ-policy build -trimpath -o $(CURDIR)/bin/writ-policy .
 
 # RACE=1 runs the tests under the race detector, which takes twice as long. It leaves out the
 # arithmetic of signatures and key exchanges, which shares no memory.
@@ -54,6 +57,7 @@ check: ## vet, and the tests that need Go alone: what to run after each change
 
 vuln: ## look the dependencies up in Go's vulnerability database, which has to be reachable
 	$(GO) tool -modfile=$(TOOLS) govulncheck ./...
+	$(GO) tool -modfile=$(TOOLS) govulncheck -C cmd/writ-policy ./...
 
 release: ## build dist/: the same bytes wherever this commit is built, and their checksums
 	@rm -rf dist; mkdir dist
@@ -62,15 +66,18 @@ release: ## build dist/: the same bytes wherever this commit is built, and their
 	  echo "dist/writ-$$version-$$os-$$arch$$exe"; \
 	  CGO_ENABLED=0 GOFLAGS= GOOS=$$os GOARCH=$$arch $(GO) build -trimpath -ldflags=-buildid= \
 	    -o dist/writ-$$version-$$os-$$arch$$exe ./cmd/writ; \
+	  CGO_ENABLED=0 GOFLAGS= GOOS=$$os GOARCH=$$arch $(GO) -C cmd/writ-policy build -trimpath -ldflags=-buildid= \
+	    -o $(CURDIR)/dist/writ-policy-$$version-$$os-$$arch$$exe .; \
 	done; cd dist && sha256sum writ-* > SHA256SUMS
 
-test-clients: build bin/nginx bin/caddy ## run other people's clients and proxies against a real authority: MCP's SDKs and Inspector, curl, nginx
+test-clients: build build-policy bin/nginx bin/caddy ## run other people's clients and proxies against a real authority: MCP's SDKs and Inspector, curl, nginx
 	clients/install "$(CLIENTS)"
 	CLIENTS="$(CLIENTS)" $(GO) test -count 1 -tags clients -timeout 5m ./clients
 
 lint: ## run the linters of .golangci.yml, pinned in .ci/tools, and check the manifests against Kubernetes' types, the dashboard against Grafana's
 	$(GO) tool -modfile=$(TOOLS) golangci-lint run ./...
 	for os in darwin windows; do GOOS=$$os $(GO) vet ./cmd/writ ./authority/grant ./authority/secrets ./internal/local $(CHECK); done
+	CGO_ENABLED=0 $(GO) -C cmd/writ-policy vet -trimpath .
 	cd .ci/manifests && $(GO) run . $(CURDIR)/deploy/kubernetes/writ.yaml $(CURDIR)/deploy/grafana/writ.json
 
 BENCH = $(GO) test -run '^$$' -benchmem -benchtime $(BENCHTIME) -count $(COUNT)

@@ -7,12 +7,14 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/discharger"
 	"github.com/writ-dev/writ/authority/internal/propose"
+	"github.com/writ-dev/writ/authority/policy"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/minter"
@@ -241,11 +243,24 @@ func (s *attestStore) Accept(ctx context.Context, e *discharger.Accepted) error 
 		Activated: r.Activated, Holder: r.Holder.String(), Counters: r.Counters, Firmware: r.Firmware, Policy: r.Policy, PolicyVersion: r.Version,
 		PCRSet: r.PCRSet, Posture: e.Posture, Evidence: e.Evidence, By: e.By,
 	}
-	if c := e.Caveat; c != nil {
-		body.Token, body.Branch, body.Audience = c.Token, c.Branch, c.Audience
-		body.Until, body.Caveats = e.Until.UnixMilli(), e.Conditions
-	}
-	return s.propose(ctx, r.Device, state.KindAttest, body, false, func(now int64) error { return s.a.machine.MayAttest(body, now) })
+	until, conditions := e.Until, slices.Clip(e.Conditions)
+	return askAgain(func() error {
+		if c := e.Caveat; c != nil {
+			now, evidence := s.a.Now(), policy.Evidence{Holder: body.Holder, Attested: []string{r.Policy}}
+			v, err := s.a.judgeDischarge(ctx, c.Token, c.Condition, policy.FlowAttest, evidence, until.Sub(now), conditions)
+			if err != nil {
+				return err
+			}
+			e.Until, e.Conditions = until, append(conditions, v.Conditions...)
+			if sooner := now.Add(v.Shorten(until.Sub(now))); sooner.Before(until) {
+				e.Until = sooner.UTC().Truncate(time.Second)
+				e.Conditions = append(e.Conditions, "time-before "+e.Until.Format(time.RFC3339))
+			}
+			body.Token, body.Branch, body.Audience = c.Token, c.Branch, c.Audience
+			body.Until, body.Caveats, body.Decision = e.Until.UnixMilli(), e.Conditions, v.Record()
+		}
+		return s.propose(ctx, r.Device, state.KindAttest, body, false, func(now int64) error { return s.a.machine.MayAttest(body, now) })
+	})
 }
 
 // Fail implements discharger.Store.

@@ -21,7 +21,8 @@ import (
 func testConfig(t testing.TB) Config {
 	dir := t.TempDir()
 	return Config{
-		Dir: filepath.Join(dir, "data"), NodeID: "n1", KeyFile: filepath.Join(dir, "key"), Bootstrap: true,
+		LaxPolicy: true,
+		Dir:       filepath.Join(dir, "data"), NodeID: "n1", KeyFile: filepath.Join(dir, "key"), Bootstrap: true,
 		Bound: time.Second, OnFatal: func(err error) { t.Errorf("fatal: %v", err) },
 	}
 }

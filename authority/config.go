@@ -70,6 +70,13 @@ type Config struct {
 	// Dischargers are the dischargers for which third-party caveats are made.
 	Dischargers []Discharger
 
+	// LaxPolicy makes the built-in policy allow everything. It is for one node that serves one
+	// person. A pushed policy applies in any case.
+	LaxPolicy bool
+
+	// PolicyProgram is the path of writ-policy. Empty: beside this program, or in PATH.
+	PolicyProgram string
+
 	// SnapshotThreshold is the number of log entries between snapshots, and so the most that a
 	// start replays. 0: DefaultSnapshotThreshold.
 	SnapshotThreshold uint64

@@ -15,6 +15,7 @@ import (
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/internal/propose"
 	"github.com/writ-dev/writ/authority/internal/terms"
+	"github.com/writ-dev/writ/authority/policy"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
 )
@@ -192,6 +193,7 @@ func newExchange(parent *state.TokenRecord, req *api.GrantExchangeRequest) (m *m
 	m = &minting{kind: state.KindExchange, record: state.TokenRecord{
 		Audience: req.Audience, Subject: parent.Subject, Owner: parent.Owner, Purpose: parent.Purpose, Auditor: parent.Auditor, Agent: parent.Agent,
 	}}
+	m.input.Origin.Flow = policy.FlowExchange
 	if m.ttl, err = ttl(cmp.Or(req.TTLSeconds, int64(most/time.Second)), run); err != nil {
 		return nil, err
 	}

@@ -144,8 +144,19 @@ func (a *Authority) response(r *state.TokenRecord, m *minting) (*api.TokenRespon
 	}, nil
 }
 
-// register registers a token and returns it.
-func (a *Authority) register(ctx context.Context, l propose.Lane, c Call, m *minting) (*api.TokenResponse, error) {
+// register asks the policy, registers the token with the policy's limits, and returns it.
+func (a *Authority) register(ctx context.Context, l propose.Lane, c Call, m *minting) (t *api.TokenResponse, err error) {
+	err = askAgain(func() error {
+		narrowed, _, err := a.judge(ctx, c, m)
+		if err == nil {
+			t, err = a.registerJudged(ctx, l, c, narrowed)
+		}
+		return err
+	})
+	return t, err
+}
+
+func (a *Authority) registerJudged(ctx context.Context, l propose.Lane, c Call, m *minting) (*api.TokenResponse, error) {
 	if err := a.random(m.random[:]); err != nil {
 		return nil, err
 	}
@@ -496,6 +507,7 @@ func (a *Authority) prepareDerive(ctx context.Context, c Call, req *api.DeriveRe
 		Agent: parent.Agent, Parent: &state.Parent{Token: id.ID, Branches: branches, Holders: addedHolders(in, parent)},
 		Actors: append(slices.Clone(parent.Actors), service.Name),
 	}}
+	m.input.Origin.Flow = policy.FlowDerive
 	if m.ttl, err = ttl(req.TTLSeconds, false); err != nil {
 		return nil, err
 	}

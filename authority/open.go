@@ -20,6 +20,7 @@ import (
 	"github.com/writ-dev/writ/authority/internal/peers"
 	"github.com/writ-dev/writ/authority/internal/propose"
 	"github.com/writ-dev/writ/authority/internal/quorum"
+	"github.com/writ-dev/writ/authority/policy"
 	"github.com/writ-dev/writ/authority/seal"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
@@ -42,6 +43,7 @@ type Authority struct {
 	keys     *keyring.Keyring
 	checker  *caveats.Checker
 	proposer *propose.Proposer
+	policy   *policy.Engine
 	fresh    *quorum.Reads
 	certs    *keyring.Certificates
 	admin    *verify.Verifier
@@ -376,6 +378,10 @@ func (a *Authority) unseal(identity *seal.Identity) (err error) {
 func (a *Authority) start(ctx context.Context) error {
 	a.steady.begin(a.machine.Clock)
 	a.proposer = propose.Start(a.proposing())
+	a.policy = policy.New(policy.Config{
+		Store: a.machine, Dir: a.cfg.Dir, Log: a.cfg.Logger, Lax: a.cfg.LaxPolicy, Program: a.cfg.PolicyProgram,
+		HasRoom: func() bool { return a.proposer.Space() == propose.SpaceAll },
+	})
 	a.fresh = quorum.NewReads(quorum.ReadsConfig{
 		Quorum: a.store.ReadIndex, Through: a.machine.Through, Boot: a.cfg.Boot,
 		Bound: time.Duration(a.machine.Cluster().BoundMillis) * time.Millisecond,
@@ -420,6 +426,7 @@ func (a *Authority) Close() error {
 		a.work.Wait()
 		if a.proposer != nil {
 			a.proposer.Close()
+			a.policy.Close()
 		}
 		var errs []error
 		if a.store != nil {

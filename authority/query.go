@@ -11,6 +11,7 @@ import (
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/audit"
 	"github.com/writ-dev/writ/authority/internal/propose"
+	"github.com/writ-dev/writ/authority/policy"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/minter"
@@ -65,6 +66,13 @@ func (a *Authority) tokenInfo(r *state.TokenRecord) (*api.TokenInfo, error) {
 		info.Parent = &r.Parent.Token
 	}
 	info.Address = r.Address
+	if len(r.Decision) > 0 {
+		var v policy.Verdict
+		if err := json.Unmarshal(r.Decision, &v); err != nil {
+			return nil, err
+		}
+		info.Decision, info.PolicyVersion = v.ID(), v.Version
+	}
 	if len(r.Agent) > 0 {
 		info.Agent = new(api.Agent)
 		if err := json.Unmarshal(r.Agent, info.Agent); err != nil {
@@ -292,6 +300,7 @@ type Metrics struct {
 	FreeBytes                            uint64            // on the data directory's file system; 0 if unknown
 	Failed                               bool              // the node met an error that it cannot recover from
 	Attestations                         map[string]uint64 // "accepted", or the reason of a refusal
+	Policy                               policy.Counts
 }
 
 // Metrics returns the node's numbers.
@@ -306,6 +315,6 @@ func (a *Authority) Metrics() Metrics {
 		Pings: a.feeds.pings.Load(), Pongs: a.feeds.pongs.Load(), ReadIndexes: a.fresh.Count(),
 		QueueRevoke: p.Waiting[propose.LaneRevoke], QueueLease: p.Waiting[propose.LaneLease], QueueIssue: p.Waiting[propose.LaneIssue],
 		Proposals: p.Proposals, ProposedEntries: p.Entries, Refusals: p.Refusals,
-		Attestations: a.attestation.outcomes(),
+		Attestations: a.attestation.outcomes(), Policy: a.policy.Counts(),
 	}
 }

@@ -105,7 +105,7 @@ func (a *Authority) mayDoAll(ctx context.Context, token string) error {
 }
 
 func rootMinting() *minting {
-	return &minting{ttl: state.MaxAdminTTL, record: keyring.RootToken()}
+	return &minting{ttl: state.MaxAdminTTL, record: keyring.RootToken(), unjudged: true}
 }
 
 // atSocket calls f with a path to the socket in a data directory. The path is short enough even

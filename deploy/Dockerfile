@@ -1,4 +1,4 @@
-# One static binary on a small base, as a user without rights. Build it from the
+# Two static binaries on a small base, as a user without rights. Build it from the
 # top of the repository: docker build -f deploy/Dockerfile -t writ .
 FROM golang:1.26 AS build
 WORKDIR /src
@@ -6,12 +6,14 @@ COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
 RUN CGO_ENABLED=0 go build -trimpath -buildvcs=false -ldflags='-s -w' -o /out/writ ./cmd/writ
+RUN CGO_ENABLED=0 go -C cmd/writ-policy build -trimpath -buildvcs=false -ldflags='-s -w' -o /out/writ-policy .
 
 # A shell is here for the start script of deploy/kubernetes alone.
 FROM alpine:3.22
 RUN addgroup -g 65532 writ && adduser -D -H -u 65532 -G writ writ \
  && install -d -m 0700 -o writ -g writ /var/lib/writ /var/lib/writ-key
 COPY --from=build /out/writ /usr/local/bin/writ
+COPY --from=build /out/writ-policy /usr/local/bin/writ-policy
 USER 65532:65532
 ENV WRIT_DATA_DIR=/var/lib/writ/data \
     WRIT_NODE_KEY=/var/lib/writ-key/node.key \

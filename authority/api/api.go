@@ -136,6 +136,9 @@ type TokenInfo struct {
 	Budgets    []BudgetInfo        `json:"budgets,omitempty"`
 	Grant      *GrantInfo          `json:"grant,omitempty"`
 	Address    string              `json:"address,omitempty"` // of the caller that got it in exchange for a grant
+
+	Decision      string `json:"decision,omitempty"`       // for writ policy explain; empty if the policy was not asked
+	PolicyVersion uint64 `json:"policy_version,omitempty"` // of the decision
 }
 
 // BudgetInfo is the state of one max-calls or max-units budget.

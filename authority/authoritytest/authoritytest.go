@@ -82,7 +82,7 @@ func Run(ctx context.Context, dir string, options ...Options) (n *Node, stop fun
 	}
 	cfg := authority.Config{
 		Dir: filepath.Join(dir, "data"), KeyFile: filepath.Join(dir, "node.key"), NodeID: "n1", Bootstrap: true,
-		Bound: o.Bound, RotateEvery: o.RotateEvery, Version: "test", Logger: o.Logger,
+		Bound: o.Bound, RotateEvery: o.RotateEvery, Version: "test", LaxPolicy: true, Logger: o.Logger,
 	}
 	if o.Authority != nil {
 		o.Authority(&cfg)

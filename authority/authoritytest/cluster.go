@@ -178,7 +178,7 @@ func (n *ClusterNode) start(ctx context.Context, prepare func(*authority.Config)
 	n.conns = newConns()
 	cfg := authority.Config{
 		Dir: filepath.Join(n.dir, "data"), KeyFile: filepath.Join(n.dir, "node.key"), NodeID: n.Name, Bound: o.Bound,
-		RotateEvery: o.RotateEvery, Version: "test", Logger: o.Logger,
+		RotateEvery: o.RotateEvery, Version: "test", LaxPolicy: true, Logger: o.Logger,
 		Clock: func() time.Time { return time.Now().Add(time.Duration(n.Skew.Load())) },
 		Peers: &authority.PeerConfig{
 			Listener: n.conns.listen(peerListener), Advertise: n.PeerAddr, API: n.Addr, Dial: n.dial, Heartbeat: heartbeat,

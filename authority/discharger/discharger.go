@@ -35,7 +35,7 @@ type Store interface {
 	// Accept marks the challenge as used, updates the device and records the discharge,
 	// all in one step or not at all. It refuses a used challenge. It also checks again
 	// everything that may have changed: the policy's version, the device and its
-	// counters.
+	// counters. It may shorten Until, and add Conditions.
 	Accept(context.Context, *Accepted) error
 	// Fail marks the challenge as used and records the refusal. It revokes the device
 	// if Revoke is set.

@@ -1,10 +1,26 @@
 package policy
 
 import (
+	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
+	"unicode"
+
+	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/caveats"
+	"github.com/writ-dev/writ/caveats/attest"
 )
+
+const (
+	maxDecision = 4 << 10 // bytes of JSON
+	maxReason   = 500     // bytes
+)
+
+// RequireHolder in Decision.Require binds the result to the client's key.
+const RequireHolder = "holder"
 
 // Decision is a policy's answer. The zero value denies.
 type Decision struct {
@@ -14,6 +30,114 @@ type Decision struct {
 	Require    []string `json:"require,omitempty"`     // "holder", "attested POLICY", "approved GROUP REASON"
 	SignIn     *SignIn  `json:"sign_in,omitempty"`
 	Reason     string   `json:"reason,omitempty"` // for the person who is refused, or must wait
+}
+
+// parseDecision reads an answer strictly. A limit that is misspelt, null or 0 is an error, because
+// ignoring it would allow more than its author meant.
+func parseDecision(answer []byte) (*Decision, error) {
+	if len(answer) > maxDecision {
+		return nil, fmt.Errorf("it is larger than %d bytes", maxDecision)
+	}
+	d := new(Decision)
+	var members map[string]any
+	if err := api.Decode(answer, d); err != nil {
+		return nil, err
+	}
+	if err := api.Decode(answer, &members); err != nil {
+		return nil, err
+	}
+	signIn, _ := members["sign_in"].(map[string]any)
+	for _, object := range []map[string]any{members, signIn} {
+		for name, value := range object {
+			number, isNumber := value.(float64)
+			list, isList := value.([]any)
+			if value == nil || isNumber && number <= 0 || isList && len(list) == 0 && (name == "acr" || name == "amr") {
+				return nil, fmt.Errorf("%s is null, empty or not positive: leave it out, or deny", name)
+			}
+		}
+	}
+	if members["allow"] == nil {
+		return nil, errors.New("it has no member allow")
+	}
+	if d.SignIn != nil && slices.Contains(slices.Concat(d.SignIn.ACR, d.SignIn.AMR), "") {
+		return nil, errors.New("sign_in has an empty value")
+	}
+	for _, c := range d.Conditions {
+		if err := caveats.Validate(c); err != nil {
+			return nil, fmt.Errorf("conditions: %w", err)
+		}
+	}
+	for _, r := range d.Require {
+		if name, attested := strings.CutPrefix(r, "attested "); r != RequireHolder && !isApproval(r) && (!attested || !attest.ValidName(name)) {
+			return nil, fmt.Errorf("require: %.100q is none of holder, attested POLICY and approved GROUP REASON", r)
+		}
+	}
+	d.Reason = printable(d.Reason, maxReason)
+	return d, nil
+}
+
+func isApproval(r string) bool {
+	return strings.HasPrefix(r, "approved ") || strings.HasPrefix(r, "when ")
+}
+
+// printable cuts a text to most bytes, and replaces control and invisible characters. A policy
+// can copy text of the caller's choice into its reason.
+func printable(s string, most int) string {
+	return strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) || r == unicode.ReplacementChar {
+			return '?'
+		}
+		return r
+	}, s[:min(len(s), most)])
+}
+
+// Shorten returns the lifetime that the decision leaves of a requested one.
+func (d *Decision) Shorten(ttl time.Duration) time.Duration {
+	if d.TTLSeconds == 0 || d.TTLSeconds > int64(ttl/time.Second) {
+		return ttl
+	}
+	return time.Duration(d.TTLSeconds) * time.Second
+}
+
+// Refusal returns nil if the decision lets a request go on. A demand that the request cannot
+// meet refuses it too.
+func (d *Decision) Refusal(in *Input) *api.Error {
+	e := &api.Error{Code: api.CodePolicyDenied}
+	switch {
+	case !d.Allow && d.Reason != "":
+		e.Detail = d.Reason
+		return e
+	case !d.Allow:
+		e.Detail = "the policy does not allow this"
+	case d.SignIn != nil && in.Person.Subject == "":
+		e.Detail = d.SignIn.Error()
+	case d.SignIn != nil && !d.SignIn.MetBy(in.Person, in.Now):
+		e.Code, e.Detail, e.Err = api.CodeSignIn, d.SignIn.Error(), d.SignIn
+	case in.Evidence.Holder == "" && slices.ContainsFunc(d.Require, func(r string) bool { return !isApproval(r) }):
+		e.Detail = "the policy demands a client that proves a key"
+	default:
+		return nil
+	}
+	if d.Reason != "" {
+		e.Detail += ": " + d.Reason
+	}
+	return e
+}
+
+// Verdict is a decision as commands, token records and the audit log have it.
+type Verdict struct {
+	Version  uint64 `json:"version"`      // of the policy; the state expects this member first
+	Hash     string `json:"input_sha256"` // of Input.JSON, in hexadecimal
+	Decision `json:"answer"`
+}
+
+// ID returns the short name of the decision, for writ policy explain.
+func (v *Verdict) ID() string { return v.Hash[:min(len(v.Hash), 12)] }
+
+// Record returns the verdict as JSON.
+func (v *Verdict) Record() []byte {
+	b, _ := json.Marshal(v) // it has only numbers and strings
+	return b
 }
 
 // SignIn is a demand on a person's sign-in. An unmet demand is the cause of a refusal: find it

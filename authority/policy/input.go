@@ -13,8 +13,8 @@ import (
 // The values of Input.Kind.
 const (
 	KindIssue     = "issue"
-	KindExchange  = "exchange" // also a derive, and a run grant
-	KindGrant     = "grant"
+	KindExchange  = "exchange" // also a derive
+	KindGrant     = "grant"    // also a run grant
 	KindDischarge = "discharge"
 )
 
@@ -46,6 +46,9 @@ type Input struct {
 	Request  Request  `json:"request"`
 	Origin   Origin   `json:"origin"`
 	Evidence Evidence `json:"evidence"`
+
+	// Share names the caller in the queue for writ-policy. Empty: the person, workload or Caller.
+	Share string `json:"-"`
 }
 
 // Person is the signed-in person behind a request.
@@ -107,10 +110,31 @@ func (in Input) JSON() ([]byte, error) {
 			*list = []string{}
 		}
 	}
-	if in.Workload.Claims == nil {
-		in.Workload.Claims = map[string]any{}
-	}
+	in.Workload.Claims = withoutSecrets(in.Workload.Claims).(map[string]any)
 	return json.Marshal(&in)
+}
+
+// withoutSecrets copies claims, and empties those that look like credentials. For example, the
+// distributed claims of OIDC carry an access token.
+func withoutSecrets(value any) any {
+	switch v := value.(type) {
+	case map[string]any:
+		out := make(map[string]any, len(v))
+		for name, member := range v {
+			if n := strings.ToLower(name); strings.HasSuffix(n, "token") || strings.HasSuffix(n, "secret") || strings.HasSuffix(n, "password") {
+				member = ""
+			}
+			out[name] = withoutSecrets(member)
+		}
+		return out
+	case []any:
+		out := make([]any, len(v))
+		for i := range v {
+			out[i] = withoutSecrets(v[i])
+		}
+		return out
+	}
+	return value
 }
 
 // Actions returns the sorted intersection of all action conditions, or ["*"] without any. For a

@@ -171,7 +171,7 @@ func (s *Server) serve(rt *route) http.Handler {
 		if rt.stream == nil {
 			ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Limits.Timeout)
 			defer cancel()
-			r = r.WithContext(ctx)
+			r = r.WithContext(authority.WithRemote(ctx, remote(r)))
 		}
 		x := &exchange{s: s, w: w, r: r, route: rt, start: start, span: noop.Span{}, caller: stranger(remote(r))}
 		x.party = x.caller

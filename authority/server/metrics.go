@@ -110,6 +110,11 @@ func newCollector(s *Server) *collector {
 	add(g, "writ_services", "Services.", func(m *authority.Metrics) float64 { return float64(m.Services) })
 	add(g, "writ_leases", "Leases open.", func(m *authority.Metrics) float64 { return float64(m.Leases) })
 	add(g, "writ_budgets", "Call budgets alive.", func(m *authority.Metrics) float64 { return float64(m.Budgets) })
+	add(g, "writ_policy_version", "Version of the policy in force.", func(m *authority.Metrics) float64 { return float64(m.Policy.Version) })
+	add(g, "writ_policy_program_missing", "1 if a pushed policy is in force and this node lacks writ-policy.", func(m *authority.Metrics) float64 { return flag(m.Policy.NoProgram) })
+	add(n, "writ_policy_allowed_total", "Requests that the policy allowed.", func(m *authority.Metrics) float64 { return float64(m.Policy.Allowed) })
+	add(n, "writ_policy_denied_total", "Requests that the policy denied.", func(m *authority.Metrics) float64 { return float64(m.Policy.Denied) })
+	add(n, "writ_policy_failures_total", "Requests denied because the policy gave no valid answer.", func(m *authority.Metrics) float64 { return float64(m.Policy.Failed) })
 	add(g, "writ_audit_records", "Records in the audit log.", func(m *authority.Metrics) float64 { return float64(m.AuditSize) })
 	return c
 }

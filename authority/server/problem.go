@@ -72,6 +72,10 @@ var statusOf = map[api.Code]int{
 	api.CodeUnauthorized:   http.StatusUnauthorized,
 	api.CodeBodyTooLarge:   http.StatusRequestEntityTooLarge,
 	api.CodeBranches:       http.StatusConflict,
+	api.CodePolicyDenied:   http.StatusForbidden,
+	api.CodePolicyFailed:   http.StatusForbidden,
+	api.CodePolicyChanged:  http.StatusServiceUnavailable,
+	api.CodeSignIn:         http.StatusForbidden,
 	api.CodeAttestation:    http.StatusForbidden,
 	api.CodeChallenge:      http.StatusConflict,
 

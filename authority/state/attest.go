@@ -100,6 +100,7 @@ type Attest struct {
 	Audience string              `cbor:"18,keyasint,omitempty"`
 	Until    int64               `cbor:"19,keyasint,omitempty"` // Unix ms
 	Caveats  []string            `cbor:"20,keyasint,omitempty"`
+	Decision []byte              `cbor:"34,keyasint,omitempty"` // see checkDecision
 }
 
 // AttestFailed consumes a challenge whose evidence shows that a good device has changed. It
@@ -395,6 +396,9 @@ func (a *applier) attest(h *Header, b *Attest) (*DeviceRecord, error) {
 	if err := a.judge(s, b, h.now()); err != nil {
 		return nil, err
 	}
+	if err := a.checkDecision(b.Decision); err != nil {
+		return nil, err
+	}
 	d := s.device
 	if !s.known {
 		d = DeviceRecord{ID: b.Device, EK: b.EK, Enrolled: h.now(), EnrolledBy: b.By}
@@ -414,6 +418,7 @@ func (a *applier) attest(h *Header, b *Attest) (*DeviceRecord, error) {
 	a.audit(h, auditRecord{
 		Action: action, Token: textOf(b.Token), Branch: textOfBranch(b.Branch), Audience: b.Audience, NotAfter: b.Until, Caveats: b.Caveats,
 		Holder: b.Holder, Device: b.Device.String(), Owner: b.By, Policy: b.Policy, PolicyVersion: b.PolicyVersion, Evidence: b.Evidence,
+		Decision: b.Decision,
 	})
 	return &d, nil
 }

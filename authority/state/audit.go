@@ -67,6 +67,8 @@ type auditRecord struct {
 	Revision int64    `json:"revision,omitempty"`
 	Origins  []string `json:"origins,omitempty"`
 	Members  []string `json:"members,omitempty"` // fingerprints of gateways
+
+	Decision json.RawMessage `json:"decision,omitempty"` // of the policy: a policy.Verdict
 }
 
 type expiredCounts struct {

@@ -60,6 +60,9 @@ const (
 	KindTakeTurn         Kind = 82
 	KindAddPoolMember    Kind = 83
 	KindRemovePoolMember Kind = 84
+
+	// The policy: 110 to 114.
+	KindPushPolicy Kind = 110
 )
 
 // kind is one row of the table of commands: the body of a command, and the function that
@@ -92,6 +95,7 @@ var kinds = [...]kind{
 	KindCheckHash:         changes((*applier).checkHash),
 	KindReach:             returns((*applier).reachOn),
 	KindSetPolicy:         remembers((*applier).setPolicy),
+	KindPushPolicy:        remembers((*applier).pushPolicy),
 	KindSetRoots:          remembers((*applier).setRoots),
 	KindAttest:            returns((*applier).attest),
 	KindAttestFailed:      returns((*applier).attestFailed),

@@ -125,6 +125,8 @@ type TokenRecord struct {
 	Admission []byte             `cbor:"24,keyasint,omitempty"` // an encoded Admission, in the first record of a chain
 	Agents    []string           `cbor:"25,keyasint,omitempty"` // that act for the subject; the first is in the agent condition
 	Source    capability.TokenID `cbor:"26,keyasint,omitzero"`  // the ancestor that has the Admission
+
+	Decision []byte `cbor:"34,keyasint,omitempty"` // of the policy: see checkDecision
 }
 
 // Parent identifies the token from which another was derived.
@@ -147,6 +149,9 @@ func (a *applier) issue(h *Header, b *Issue) (*TokenRecord, error) {
 	if err := a.checkRecord(h, r); err != nil {
 		return nil, err
 	}
+	if err := a.checkDecision(r.Decision); err != nil {
+		return nil, err
+	}
 	if r.Parent != nil {
 		if err := a.checkParent(h, r); err != nil {
 			return nil, err
@@ -156,6 +161,7 @@ func (a *applier) issue(h *Header, b *Issue) (*TokenRecord, error) {
 	detail := auditRecord{
 		Action: "issue", Token: r.ID.String(), Audience: r.Audience, Subject: r.Subject, Owner: r.Owner, Purpose: r.Purpose,
 		Auditor: r.Auditor, Agent: r.Agent, NotAfter: r.NotAfter, Branch: r.Tail.String(), Caveats: b.Caveats, Actors: r.Actors,
+		Decision: r.Decision,
 	}
 	if r.Parent != nil {
 		detail.Action, detail.Parent = "derive", r.Parent.Token.String()

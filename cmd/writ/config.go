@@ -56,6 +56,8 @@ type config struct {
 	TraceRatio     float64  `toml:"trace_ratio"`     // share of the calls without a trace that are traced
 
 	Dischargers []configDischarger `toml:"discharger"`
+
+	laxPolicy bool // set by writ dev and the background process
 }
 
 // configDischarger is a [[discharger]] section of the file.

@@ -20,6 +20,8 @@ import (
 // envDevDir names the environment variable with the directory of a running writ dev.
 const envDevDir = "WRIT_DEV_DIR"
 
+const laxNote = "its policy is lax and allows everything; writ serve starts with a strict one: writ policy show --strict"
+
 type devOptions struct {
 	detach   bool
 	stop     bool
@@ -136,7 +138,7 @@ func (a *app) dev(cmd *cobra.Command, o *devOptions) error {
 	defer ln.Close()
 	c := defaultConfig()
 	c.Node, c.DataDir, c.NodeKey = "dev", filepath.Join(dir, "data"), filepath.Join(dir, "node.key")
-	c.LogLevel = "info"
+	c.LogLevel, c.laxPolicy = "info", true
 	n, err := openNode(ctx, a, &c, c.logger(a.stderr), true)
 	if err != nil {
 		return err
@@ -155,6 +157,7 @@ func (a *app) dev(cmd *cobra.Command, o *devOptions) error {
 	}
 	if !o.detach {
 		a.say(cmd, "paste these where you work; this authority lives for %s, or until interrupted", o.life.String())
+		a.say(cmd, laxNote)
 	}
 	if err := a.emit(cmd, r, r.print); err != nil {
 		return errors.Join(err, n.Close())
@@ -206,6 +209,7 @@ func (a *app) devDetach(cmd *cobra.Command, o *devOptions) (err error) {
 	_, err = io.Copy(&buf, io.LimitReader(answer, 64<<10))
 	if err == nil && buf.Len() > 0 {
 		a.say(cmd, "the authority lives for %s, or until writ dev --stop; its log is %s", o.life.String(), filepath.Join(dir, "log"))
+		a.say(cmd, laxNote)
 		return writeAll(cmd.OutOrStdout(), buf.Bytes())
 	}
 	// The process ended without an answer. It removed the directory, but the log is still open.

@@ -196,7 +196,8 @@ func TestExamplesWork(t *testing.T) {
 	binDir := bin(t)
 	env := devEnv(t, binDir)
 	for name, example := range examples(t) {
-		if slices.Contains(clusterExamples, name) {
+		// The examples that need OPA run in clients, in TestPolicyExamples.
+		if slices.Contains(clusterExamples, name) || slices.Contains([]string{"writ policy test", "writ policy try", "writ policy push"}, name) {
 			continue
 		}
 		t.Run(strings.ReplaceAll(name, " ", "_"), func(t *testing.T) {

@@ -60,6 +60,7 @@ func (a *app) serveLocal(ctx context.Context, h localHome) (err error) {
 		return err
 	}
 	defer ln.Close()
+	c.laxPolicy = true
 	n, err := openNode(context.WithoutCancel(ctx), a, &c, log, !formed)
 	if err != nil {
 		return err

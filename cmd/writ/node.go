@@ -123,7 +123,7 @@ func openMember(ctx context.Context, c *config, log *slog.Logger, form bool, api
 	cfg := authority.Config{
 		Dir: c.DataDir, NodeID: c.Node, KeyFile: c.NodeKey, Passphrase: c.passphrase(), Protector: protector(c.NodeKeyTPM),
 		Bootstrap: form, Recovery: c.Recovery, Bound: time.Duration(c.Bound), RotateEvery: time.Duration(c.RotateEvery),
-		Dischargers: dischargers, Hosts: c.Hosts, Version: version().Version,
+		Dischargers: dischargers, Hosts: c.Hosts, Version: version().Version, LaxPolicy: c.laxPolicy,
 		OnFatal: func(err error) {
 			select {
 			case n.fatal <- err:

@@ -81,6 +81,14 @@ groups:
           summary: "{{ $labels.instance }} refuses calls for load"
           description: "Issues are shed first; revocations and leases have lanes of their own."
           runbook: docs/operations.md#writshedding
+      - alert: WritPolicyFails
+        expr: increase(writ_policy_failures_total[10m]) > 0 or writ_policy_program_missing == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "the policy gives no answer on {{ $labels.instance }}"
+          description: "Such requests are denied. The node's log has the cause."
+          runbook: docs/operations.md#writpolicyfails
       - alert: WritSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(writ_http_request_seconds_bucket{route="POST /v1/tokens"}[5m]))) > 0.5
         for: 10m

@@ -109,6 +109,15 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 14m
         exp_samples: [{labels: '{alertname="WritManyRefusals"}', value: 1}]
+  - name: WritPolicyFails
+    interval: 10s
+    input_series:
+      - {series: 'writ_policy_failures_total{job="writ",instance="n1"}', values: 0+1x30}
+      - {series: 'writ_policy_program_missing{job="writ",instance="n2"}', values: 1+0x30}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{labels: '{alertname="WritPolicyFails"}', value: 2}]
   - name: WritSlow
     interval: 10s
     input_series:

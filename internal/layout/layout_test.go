@@ -60,7 +60,7 @@ var layers = map[string][]string{
 var (
 	serviceImports = []string{"capability", "guard", "caveats", "caveats/attest", "caveats/pop", "authority/client", "authority/grant", "authority/replica"}
 	heavy          = []string{
-		"github.com/hashicorp/raft", "go.etcd.io/bbolt", "github.com/spf13/cobra", "github.com/google/go-tpm",
+		"github.com/open-policy-agent/opa", "github.com/hashicorp/raft", "go.etcd.io/bbolt", "github.com/spf13/cobra", "github.com/google/go-tpm",
 		"google.golang.org/grpc", "github.com/modelcontextprotocol/go-sdk", "github.com/prometheus/client_golang",
 		"go.opentelemetry.io/otel/sdk", "go.opentelemetry.io/otel/exporters", "go.opentelemetry.io/proto",
 	}
