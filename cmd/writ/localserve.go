@@ -19,6 +19,7 @@ import (
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability/revocation"
 	"github.com/writ-dev/writ/caveats/pop"
+	"github.com/writ-dev/writ/guard/gateway"
 	"github.com/writ-dev/writ/guard/gateway/description"
 )
 
