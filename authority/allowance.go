@@ -8,7 +8,8 @@ import (
 	"github.com/writ-dev/writ/capability"
 )
 
-// The allowance of a grant, with all its runs. One run, with its subagents, can use a quarter.
+// The allowance of a grant with all its runs, or of a person or workload with all its grants.
+// One run, with its subagents, can use a quarter.
 const (
 	allowanceAtOnce = 16 << 20 // bytes
 	allowanceRate   = 4 << 10  // bytes a second
@@ -56,7 +57,7 @@ func (l *allowances) take(grant, run capability.TokenID, n, spare int, boot int6
 // size estimates the bytes of a token's record.
 func (m *minting) size() int {
 	r := &m.record
-	n := recordCost + len(r.Subject) + len(r.Owner) + len(r.Purpose) + len(r.Auditor) + len(r.Agent) + len(r.Grant)
+	n := recordCost + len(r.Subject) + len(r.Owner) + len(r.Purpose) + len(r.Auditor) + len(r.Agent) + len(r.Grant) + len(r.Admission)
 	for _, c := range words(m.caveats) {
 		n += len(c)
 	}
@@ -68,5 +69,5 @@ func (m *minting) size() int {
 // caveats that holders added: a narrow branch must leave some of the allowance to wider ones.
 func (a *Authority) mayRevokeBranch(token capability.TokenID, added int) bool {
 	o := a.machine.Origin(token)
-	return o.Grant == token || a.branches.take(o.Grant, o.Run, branchCost, 2*added*branchCost, a.cfg.Boot()) == 0
+	return o.Grant == token || a.branches.take(o.Payer, o.Run, branchCost, 2*added*branchCost, a.cfg.Boot()) == 0
 }

@@ -38,18 +38,6 @@ func (a *Authority) Grant(ctx context.Context, c Call, req *api.GrantRequest) (*
 }
 
 func (a *Authority) prepareGrant(c Call, req *api.GrantRequest) (*minting, error) {
-	resource, err := terms.Resource(req.Audiences)
-	if err != nil {
-		return nil, err
-	}
-	if err := cmp.Or(checkHolder(req.Holder, true), terms.Check(req.Audiences, req.Caveats)); err != nil {
-		return nil, err
-	}
-	for _, tp := range req.ThirdParty {
-		if tp.Holder != "" && tp.Holder != req.Holder {
-			return nil, invalid("third-party holder: an exchange proves one key, so it must be the grant's")
-		}
-	}
 	m, err := newMinting(&api.IssueRequest{
 		Audience: api.AdminAudience, Subject: req.Subject, Owner: req.Owner, Purpose: req.Purpose, Auditor: req.Auditor,
 		Agent: req.Agent, TTLSeconds: cmp.Or(req.TTLSeconds, int64(state.MaxAdminTTL/time.Second)),
@@ -57,22 +45,43 @@ func (a *Authority) prepareGrant(c Call, req *api.GrantRequest) (*minting, error
 	if err != nil {
 		return nil, err
 	}
+	resource, err := m.setGrant(req)
+	if err := cmp.Or(err, checkHolder(req.Holder, true), a.issuedBy(c, m)); err != nil {
+		return nil, err
+	}
 	limits, err := issuerLimits(c, m)
 	if err != nil {
 		return nil, err
 	}
 	m.endBy(req.Caveats)
-	g := &state.GrantRecord{Audiences: req.Audiences, Single: req.Single}
-	if len(req.ThirdParty) > 0 {
-		if g.ThirdParty, err = json.Marshal(req.ThirdParty); err != nil {
-			return nil, invalid("third_party")
-		}
-	}
-	m.record.SetGrant(g)
 	if err := addConditions(m, append([]string{terms.Action, resource, "holder " + req.Holder}, limits...), req.Caveats); err != nil {
 		return nil, err
 	}
 	return m, a.addThirdParties(m, req.ThirdParty)
+}
+
+// setGrant checks the terms of a grant, and records them. It returns the resource condition.
+func (m *minting) setGrant(req *api.GrantRequest) (string, error) {
+	resource, err := terms.Resource(req.Audiences)
+	if err != nil {
+		return "", err
+	}
+	if err := terms.Check(req.Audiences, req.Caveats); err != nil {
+		return "", err
+	}
+	for _, tp := range req.ThirdParty {
+		if tp.Holder != "" && tp.Holder != req.Holder {
+			return "", invalid("third-party holder: an exchange proves one key, so it must be the grant's")
+		}
+	}
+	g := &state.GrantRecord{Audiences: req.Audiences, Single: req.Single}
+	if len(req.ThirdParty) > 0 {
+		if g.ThirdParty, err = json.Marshal(req.ThirdParty); err != nil {
+			return "", invalid("third_party")
+		}
+	}
+	m.record.SetGrant(g)
+	return resource, nil
 }
 
 // issuerLimits makes the caller's credential the parent of a new grant, and returns the
@@ -133,7 +142,7 @@ func (a *Authority) Exchange(ctx context.Context, c Call, from netip.Addr, req *
 		return nil, err
 	}
 	o := a.machine.Origin(c.Token)
-	if wait := a.exchanges.take(o.Grant, o.Run, m.size(), 0, a.cfg.Boot()); wait > 0 {
+	if wait := a.exchanges.take(o.Payer, o.Run, m.size(), 0, a.cfg.Boot()); wait > 0 {
 		return nil, &api.Error{
 			Code: capability.CodeRateLimited, Status: http.StatusTooManyRequests, RetryAfter: wait + time.Second,
 			Detail: "the grant or the run has made too many exchanges; nothing was done", Hint: "use each token for longer, or give busy agents their own grants",
@@ -173,10 +182,17 @@ func (a *Authority) prepareExchange(c Call, req *api.GrantExchangeRequest) (*min
 	if err != nil {
 		return nil, nil, err
 	}
+	limits, err := a.inheritAdmission(m, parent, req.Agent)
+	if err != nil {
+		return nil, nil, err
+	}
 	if req.Audience == api.AdminAudience {
 		err = a.copyToRun(m, in, parent, req)
 	} else {
 		err = copyToToken(m, in, grant, req)
+	}
+	if err == nil {
+		err = a.addLimits(m, limits)
 	}
 	if m.endBy(req.Caveats); err == nil && m.notPast <= a.now() {
 		err = &api.Error{Code: capability.CodeExpired, Detail: "a time-before for this audience has passed"}
@@ -197,17 +213,29 @@ func newExchange(parent *state.TokenRecord, req *api.GrantExchangeRequest) (m *m
 	if m.ttl, err = ttl(cmp.Or(req.TTLSeconds, int64(most/time.Second)), run); err != nil {
 		return nil, err
 	}
-	if p := req.Program; p != nil {
-		for _, s := range []string{p.Name, p.Version, p.Host, p.ProcessHash, p.Signature} {
-			if len(s) > maxProgramText || strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
-				return nil, invalid(fmt.Sprintf("program: each text is printable, and has at most %d bytes", maxProgramText))
-			}
-		}
-		if m.record.Agent, err = json.Marshal(p); err != nil {
-			return nil, invalid("program")
-		}
+	if err := m.setProgram(req.Program); err != nil {
+		return nil, err
+	}
+	if req.Holder == "" && !run && len(parent.Holders) == 0 {
+		return m, nil // the authority keeps this grant for a client without a key
 	}
 	return m, checkHolder(req.Holder, run)
+}
+
+// setProgram records the holder's statement about its program. p may be nil.
+func (m *minting) setProgram(p *api.Agent) (err error) {
+	if p == nil {
+		return nil
+	}
+	for _, s := range []string{p.Name, p.Version, p.Host, p.ProcessHash, p.Signature} {
+		if len(s) > maxProgramText || strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
+			return invalid(fmt.Sprintf("program: each text is printable, and has at most %d bytes", maxProgramText))
+		}
+	}
+	if m.record.Agent, err = json.Marshal(p); err != nil {
+		return invalid("program")
+	}
+	return nil
 }
 
 // copyToToken gives a token the grant's conditions for its audience, the grant's devices, and
@@ -230,7 +258,10 @@ func copyToToken(m *minting, in *capability.Inspection, grant *state.GrantRecord
 	if commonHolder(discharged, []string{holder}) != nil {
 		return errAttestedKey
 	}
-	conditions = distinct(slices.Concat(conditions, only(own, "device"), discharged, []string{holder}))
+	if req.Holder != "" {
+		discharged = append(discharged, holder)
+	}
+	conditions = distinct(slices.Concat(conditions, only(own, "device"), discharged))
 	m.endBy(conditions)
 	return addConditions(m, conditions, req.Caveats)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/writ-dev/writ/authority/internal/propose"
 	"github.com/writ-dev/writ/authority/policy"
 	"github.com/writ-dev/writ/authority/state"
+	"github.com/writ-dev/writ/authority/trust"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/minter"
 	"github.com/writ-dev/writ/capability/verify"
@@ -40,8 +41,9 @@ type minting struct {
 	devices []capability.DeviceID // devices in the caveats
 	random  [10]byte              // of the token id
 
-	input    policy.Input // the facts for the policy that the record does not have
-	unjudged bool         // the policy is not asked
+	input    policy.Input    // the facts for the policy that the record does not have
+	identity *trust.Identity // of the subject, if it is a person or a workload
+	unjudged bool            // the policy is not asked
 
 	id     capability.TokenID // of token
 	minted *capability.Token  // by the last call of mint; nil before
@@ -258,6 +260,9 @@ func (a *Authority) prepareIssue(c Call, req *api.IssueRequest) (*minting, error
 	if err != nil {
 		return nil, err
 	}
+	if err := a.issuedBy(c, m); err != nil {
+		return nil, err
+	}
 	var conditions []string
 	if req.Audience == api.AdminAudience {
 		if conditions, err = a.narrowedBy(c, m); err != nil {
@@ -349,6 +354,11 @@ func addConditions(m *minting, inherited, asked []string) error {
 		case "for":
 			if len(m.record.Grant) == 0 {
 				return &api.Error{Code: api.CodeInvalid, Detail: "a for condition stands only in a grant", Hint: "write the condition without for AUDIENCE"}
+			}
+		case "agent":
+			// A derive inherits the caveats that holders added, too. Only the record is trusted.
+			if i >= len(inherited) || rest != cmp.Or(m.record.Agents...) {
+				return &api.Error{Code: api.CodeInvalid, Detail: "only the authority writes an agent condition", Hint: "name the agent at the sign-in or the exchange"}
 			}
 		case "holder":
 			m.record.Holders = append(m.record.Holders, strings.Fields(rest)...)
@@ -528,7 +538,14 @@ func (a *Authority) prepareDerive(ctx context.Context, c Call, req *api.DeriveRe
 		}
 	}
 	m.notPast = ends
-	return m, addConditions(m, conditions, req.Caveats)
+	limits, err := a.inheritAdmission(m, parent, "")
+	if err != nil {
+		return nil, err
+	}
+	if err := addConditions(m, conditions, req.Caveats); err != nil {
+		return nil, err
+	}
+	return m, a.addLimits(m, limits)
 }
 
 // registered returns the record of a token. The token's verified chain must include the

@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/writ-dev/writ/authority/audit"
@@ -54,6 +55,7 @@ type Authority struct {
 	attestation attestation
 	recalls     *recalls
 	unseen      unseen
+	trust       atomic.Pointer[parsedTrust]
 	exchanges   allowances
 	branches    allowances // that holders revoke; apart, so that no exchange prevents a revocation
 	grants      *verify.Verifier

@@ -1,6 +1,7 @@
 package authority
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -111,4 +112,52 @@ func recordBudgets(r *state.TokenRecord, inherited, asked []string) error {
 		}
 	}
 	return nil
+}
+
+// addLimits adds the conditions of a role, a ceiling or a policy, unless the token has them. Its
+// top grant owns those that count, so that another exchange does not renew them.
+func (a *Authority) addLimits(m *minting, conditions []string) error {
+	if len(conditions) == 0 {
+		return nil
+	}
+	r := &m.record
+	var owner capability.TokenID
+	if r.Parent != nil && r.Audience != api.AdminAudience {
+		owner = cmp.Or(r.Source, a.machine.Origin(r.Parent.Token).Grant)
+	}
+	var owned, plain []string
+	has := words(m.caveats)
+	for _, c := range distinct(conditions) {
+		l, err := parseLimit(c)
+		switch {
+		case err != nil:
+			return err
+		case l.owned:
+			return errOwner()
+		case l.word == "" || owner == capability.TokenID{}:
+			if !slices.Contains(has, c) {
+				plain = append(plain, c)
+			}
+		default:
+			if c += " " + owner.String() + "/" + state.LimitBranch(owner, r.Audience, l.Limit, l.Unit).String(); !slices.Contains(has, c) {
+				owned = append(owned, c)
+			}
+		}
+	}
+	if len(has)+len(owned)+len(plain) > maxConditions+maxThirdParty {
+		return &api.Error{Code: capability.CodeTooLarge, Detail: "role, ceiling, request and policy have too many conditions together"}
+	}
+	m.endBy(plain)
+	// Budgets stand outermost first, and the top grant is the outermost owner.
+	rest := m.caveats
+	m.caveats, r.Budgets = nil, nil
+	if err := addConditions(m, owned, nil); err != nil {
+		return err
+	}
+	m.caveats = append(m.caveats, rest...)
+	if err := addConditions(m, plain, nil); err != nil {
+		return err
+	}
+	r.Budgets = nil
+	return recordBudgets(r, words(m.caveats), nil)
 }

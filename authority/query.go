@@ -65,7 +65,7 @@ func (a *Authority) tokenInfo(r *state.TokenRecord) (*api.TokenInfo, error) {
 	if r.Parent != nil {
 		info.Parent = &r.Parent.Token
 	}
-	info.Address = r.Address
+	info.Address, info.Act = r.Address, r.Agents
 	if len(r.Decision) > 0 {
 		var v policy.Verdict
 		if err := json.Unmarshal(r.Decision, &v); err != nil {

@@ -148,6 +148,7 @@ const (
 	kindLog
 	kindWhen
 	kindFor
+	kindAgent
 	kindExt
 )
 
@@ -193,6 +194,8 @@ func kindOf(name []byte) kind {
 		return kindWhen
 	case "for":
 		return kindFor
+	case "agent":
+		return kindAgent
 	}
 	if len(name) > 4 && string(name[:4]) == "ext:" && isExtension(name[4:]) {
 		return kindExt
@@ -249,6 +252,13 @@ func (k *Checker) Check(cl *verify.Clearance, c verify.Caveat) error {
 		return k.checkLog(cl, c, &w)
 	case kindFor:
 		return checkFor(cl, c, &w)
+	case kindAgent:
+		agent, ok := parseAgent(&w)
+		if !ok || c.Discharge || !c.Issued {
+			return refuse(c, capability.CodeUnknownCaveat, "only the authority names an agent")
+		}
+		cl.Declare(c, name, agent)
+		return nil
 	case kindExt:
 		return k.checkExt(cl, c, name, &w)
 	default:
@@ -353,6 +363,12 @@ func judgeTime(w *words, req *verify.Request, before bool) (instant, verdict) {
 		return t, denied // the request has no time
 	}
 	return t, verdictOf(instantOf(req.Now).before(t) == before)
+}
+
+// parseAgent reads "NAME".
+func parseAgent(w *words) ([]byte, bool) {
+	x, ok := w.one()
+	return x.text, ok && !x.quoted && ValidName(view(x.text))
 }
 
 // foreignOwner refuses an owner outside the issued prefix. With it, a holder could spend a

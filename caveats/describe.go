@@ -39,6 +39,8 @@ func Describe(condition string) string {
 	case kindFor:
 		audience, _ := w.next()
 		return "in a grant: tokens for " + printable(string(audience.text)) + ": " + Describe(string(w.rest))
+	case kindAgent:
+		return "the agent " + either(w.texts(plainText)) + " acts for the subject"
 	case kindWhen:
 		by, _ := w.next()
 		name, _ := w.next()

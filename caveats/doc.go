@@ -122,6 +122,12 @@
 // denies every other call. The audience is not quoted and not "writ". The inner condition is not
 // for, holder, request, branch, bound or declare. A for cannot stand in a discharge.
 //
+// # Agents
+//
+// "agent builder" demands nothing. It names the agent that acts for the token's subject, and a
+// service reads it with Declared("agent"). It holds only in the issued prefix: added by a holder,
+// in a discharge or after for, it denies.
+//
 // # Time
 //
 // time-before T holds while now < T, time-after T while now ≥ T.

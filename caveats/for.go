@@ -29,7 +29,7 @@ func parseFor(w *words) bool {
 		return false
 	}
 	switch kind, inner := read(w.rest); kind {
-	case kindFor, kindHolder, kindRequest, kindBranch, kindBound, kindDeclare:
+	case kindFor, kindHolder, kindRequest, kindBranch, kindBound, kindDeclare, kindAgent:
 		return false
 	default:
 		return readable(kind, &inner)
@@ -52,5 +52,5 @@ func forFault(w *words) string {
 			return err.Error()
 		}
 	}
-	return "for, holder, request and branch cannot follow for"
+	return "agent, for, holder, request and branch cannot follow for"
 }

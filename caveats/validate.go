@@ -38,6 +38,7 @@ var usages = [...]usage{
 	kindLog:        {"log", "log minimal|metadata|full", "the service logs the call at this level at least", "log metadata"},
 	kindWhen:       {"when", "when action|resource NAME CONDITION", "CONDITION holds, if the call has this action or resource; others pass", "when action pay argument amount <= 100.00"},
 	kindFor:        {"for", "for AUDIENCE CONDITION", "in a grant: its tokens for this audience carry CONDITION", "for github resource repos/acme/app/**"},
+	kindAgent:      {"agent", "agent NAME", "written by the authority: this agent acts for the subject", "agent builder"},
 	kindExt:        {"ext:NAME", "ext:NAME [WORD…]", "a service's own condition holds", "ext:region eu"},
 }
 
@@ -76,7 +77,7 @@ func validate(condition string, discharge bool) error {
 		return invalid("for cannot stand in a discharge")
 	case !discharge && (kind == kindBound || kind == kindDeclare):
 		return invalid("%s stands in discharges only", usages[kind].Condition)
-	case discharge && (kind == kindMaxCalls || kind == kindMaxUnits):
+	case discharge && (kind == kindMaxCalls || kind == kindMaxUnits || kind == kindAgent):
 		return invalid("%s cannot stand in a discharge", usages[kind].Condition)
 	}
 	return nil
@@ -113,6 +114,8 @@ func readable(kind kind, w *words) (ok bool) {
 		_, ok = parseLog(w)
 	case kindFor:
 		ok = parseFor(w)
+	case kindAgent:
+		_, ok = parseAgent(w)
 	case kindExt:
 		ok = w.skip()
 	default:

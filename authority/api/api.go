@@ -131,6 +131,7 @@ type TokenInfo struct {
 	Caveats    []string            `json:"caveats"` // third-party caveats appear as "third-party …"
 	Branch     capability.BranchID `json:"branch"`
 	Parent     *capability.TokenID `json:"parent,omitempty"`
+	Act        []string            `json:"act,omitempty"`    // the agents that act for the subject, first to last
 	Actors     []string            `json:"actors,omitempty"` // intermediate services, outermost first
 	Revoked    bool                `json:"revoked"`
 	Budgets    []BudgetInfo        `json:"budgets,omitempty"`

@@ -22,6 +22,7 @@ type GrantExchangeRequest struct {
 	Holder     string   `json:"holder"`                // the key of the result: "jkt:…", or for a token also "x5t:…"
 	TTLSeconds int64    `json:"ttl_seconds,omitempty"` // 0 and at most: 900 for a token, 30 days for a run grant
 	Caveats    []string `json:"caveats,omitempty"`
+	Agent      string   `json:"agent,omitempty"`   // a registered agent, for the grant of a person or a workload
 	Program    *Agent   `json:"program,omitempty"` // the holder's own statement; default: the grant's agent
 }
 

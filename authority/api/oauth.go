@@ -21,6 +21,7 @@ type IntrospectResponse struct {
 	Active    bool   `json:"active"`
 	TokenType string `json:"token_type,omitempty"`
 	Subject   string `json:"sub,omitempty"`
+	Act       *Act   `json:"act,omitempty"`
 	Audience  string `json:"aud,omitempty"`
 	ID        string `json:"jti,omitempty"`
 	Issued    int64  `json:"iat,omitempty"` // Unix seconds

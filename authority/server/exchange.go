@@ -333,7 +333,7 @@ func (x *exchange) authenticate() error {
 	if !x.usable() {
 		return nil // clear gives the reason, at the leader if the call goes there
 	}
-	x.party = caller{subject: x.subject, narrowed: len(in.Caveats) > in.Identifier.Issued}
+	x.party = caller{subject: x.s.a.ShareName(x.subject), narrowed: len(in.Caveats) > in.Identifier.Issued}
 	if x.grant == nil {
 		x.caller = x.party
 		claimConn(x.ctx(), x.caller)

@@ -69,6 +69,13 @@ type auditRecord struct {
 	Members  []string `json:"members,omitempty"` // fingerprints of gateways
 
 	Decision json.RawMessage `json:"decision,omitempty"` // of the policy: a policy.Verdict
+
+	// People and workloads.
+	Act      []string `json:"act,omitempty"` // the agents that act for the subject, first to last
+	Role     string   `json:"role,omitempty"`
+	Flow     string   `json:"flow,omitempty"`
+	Session  string   `json:"session,omitempty"`  // in which the person agreed
+	Workload string   `json:"workload,omitempty"` // that brought the subject's token
 }
 
 type expiredCounts struct {

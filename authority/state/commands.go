@@ -63,6 +63,11 @@ const (
 
 	// The policy: 110 to 114.
 	KindPushPolicy Kind = 110
+
+	// Trust and agents: 90 to 99.
+	KindSetTrust     Kind = 90
+	KindPutAgent     Kind = 91
+	KindDisableAgent Kind = 92
 )
 
 // kind is one row of the table of commands: the body of a command, and the function that
@@ -105,6 +110,9 @@ var kinds = [...]kind{
 	KindTakeTurn:          returns((*applier).takeTurn),
 	KindAddPoolMember:     changes((*applier).addPoolMember),
 	KindRemovePoolMember:  changes((*applier).removePoolMember),
+	KindSetTrust:          remembers((*applier).setTrust),
+	KindPutAgent:          remembers((*applier).putAgent),
+	KindDisableAgent:      remembers((*applier).disableAgent),
 	KindSetMember:         returns((*applier).setMember),
 	KindRemoveMember:      returns((*applier).removeMember),
 	KindAddJoinToken:      remembers((*applier).addJoinToken),

@@ -55,6 +55,7 @@ func (a *applier) expire(h *Header, b *Expire) (*ExpireResult, error) {
 			r.Services++
 		}
 	}
+	a.expireUsed(b.T)
 	a.expireChallenges(b.T)
 	a.expireJoinTokens(b.T)
 	keys := a.expireKeys(b.T)

@@ -68,6 +68,9 @@ type Origin struct {
 	Run   capability.TokenID // the run grant directly below Grant; zero: none
 	// Places in the registry: of all exchanges below Grant, and of Grant's issuer, which has these too.
 	OfGrant, OfIssuer int
+	// Payer is the key of the allowance that the token uses: Grant. A person or workload can get any
+	// number of grants, so for its tokens Payer and OfGrant stand for the subject.
+	Payer capability.TokenID
 }
 
 // Origin returns the origin of a registered token.
@@ -76,7 +79,10 @@ func (m *Machine) Origin(id capability.TokenID) (o Origin) {
 		t := &mem.tokens
 		if grant, run := t.origin(t.byID[id]); grant != 0 {
 			g := &t.slots[grant]
-			o = Origin{Grant: g.id, Run: t.slots[run].id, OfGrant: int(g.exchanged), OfIssuer: t.issuers[g.issuer].tokens}
+			o = Origin{Grant: g.id, Payer: g.id, Run: t.slots[run].id, OfGrant: int(g.exchanged), OfIssuer: t.issuers[g.issuer].tokens}
+		}
+		if e := t.find(id); e != nil && e.admitted {
+			o.Payer, o.OfGrant = capability.TokenID(e.subject), t.admitted[e.subject]
 		}
 	})
 	return o

@@ -40,6 +40,7 @@ type tokenEntry struct {
 	issuer                    uint32 // position in tokenIndex.issuers
 	exchanged                 uint32 // tokens and run grants below a grant: see countExchange
 	budgets                   uint16
+	admitted, session         bool // see TokenRecord.Admitted and IsSession
 	holders, used, grant      bool
 	parentHolders             bool // the record has Parent.Holders
 }
@@ -52,6 +53,7 @@ type tokenIndex struct {
 	requests map[name16]uint32
 	parents  map[uint32]struct{} // slots of tokens with children
 
+	admitted map[name16]int // number of tokens, by person or workload
 	issuers  []issuer
 	issuerOf map[name16]uint32 // positions in issuers, for issuers with tokens
 }
@@ -99,7 +101,7 @@ func (t *tokenIndex) ended(i uint32) {
 
 func newTokenIndex() tokenIndex {
 	return tokenIndex{
-		slots: make([]tokenEntry, 1), byID: make(map[capability.TokenID]uint32),
+		slots: make([]tokenEntry, 1), byID: make(map[capability.TokenID]uint32), admitted: make(map[name16]int),
 		requests: make(map[name16]uint32), parents: make(map[uint32]struct{}), issuerOf: make(map[name16]uint32),
 	}
 }
@@ -122,11 +124,19 @@ func keepUntil(r *TokenRecord) int64 {
 }
 
 func (t *tokenIndex) add(r *TokenRecord) {
+	issuer := r.IssuedBy
+	if len(r.Admission) > 0 {
+		issuer = admittedAccount(r.Subject)
+	}
 	e := tokenEntry{
 		id: r.ID, tail: r.Tail, subject: nameHash(r.Subject), audience: nameHash(r.Audience),
 		notAfter: r.NotAfter, keep: keepUntil(r), epoch: r.Epoch, generation: r.Generation,
-		holders: len(r.Holders) > 0, used: true, grant: len(r.Grant) > 0, issuer: t.issued(r.IssuedBy),
+		holders: len(r.Holders) > 0, used: true, grant: len(r.Grant) > 0, issuer: t.issued(issuer),
+		admitted: r.Admitted() != capability.TokenID{}, session: r.IsSession(),
 		parentHolders: r.Parent != nil && len(r.Parent.Holders) > 0,
+	}
+	if e.admitted {
+		t.admitted[e.subject]++
 	}
 	var slot uint32
 	if n := len(t.free); n > 0 {
@@ -186,6 +196,11 @@ func (t *tokenIndex) remove(id capability.TokenID) {
 	}
 	if e.request != (name16{}) && t.requests[e.request] == slot {
 		delete(t.requests, e.request)
+	}
+	if e.admitted {
+		if t.admitted[e.subject]--; t.admitted[e.subject] == 0 {
+			delete(t.admitted, e.subject)
+		}
 	}
 	delete(t.byID, id)
 	t.ended(e.issuer)

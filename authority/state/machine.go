@@ -83,6 +83,8 @@ type memory struct {
 	keys        map[keyName]SealedKey
 	epochs      []EpochRecord // by epoch
 	generations map[string][]GenerationRecord
+	trust       *TrustRecord // never nil; replaced, not changed
+	agents      map[string]agentEntry
 	leases      int
 	budgets     int
 	events      events
@@ -123,6 +125,7 @@ func newMemory(events int, set *revocation.Set) *memory {
 		set:    set,
 		tokens: newTokenIndex(), revoked: newRevoked(), services: make(map[string]*ServiceRecord),
 		keys: make(map[keyName]SealedKey), generations: make(map[string][]GenerationRecord),
+		trust: new(TrustRecord), agents: make(map[string]agentEntry),
 		events: newEvents(events), cluster: newCluster(),
 	}
 }
@@ -257,7 +260,7 @@ func (a *applier) checkActor(h *Header, body any) error {
 		if joins && j.Hash != (Digest{}) && h.Actor.Name == ServicePrefix+j.Name {
 			return nil // the join secret is the authorization
 		}
-		if h.Actor.Name != SystemActor {
+		if h.Actor.Name != SystemActor && h.Actor.Audience != Admitted {
 			return refuse(api.CodeUnauthorized, "no credential")
 		}
 		return nil

@@ -52,7 +52,7 @@ func (m *Machine) Reaches(r *revocation.Revocation) (known, credentials bool, er
 			end := min(from+scanned, len(slots))
 			for i := from; i < end; i++ {
 				if e := &slots[i]; e.used && match(e) {
-					known, credentials = true, credentials || e.audience == admin && !e.grant
+					known, credentials = true, credentials || e.audience == admin && !e.grant && !e.session
 				}
 			}
 			more = end < len(slots)

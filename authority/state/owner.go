@@ -1,6 +1,7 @@
 package state
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/writ-dev/writ/authority/api"
@@ -15,8 +16,21 @@ type OwnedBudget struct {
 	Unit   string              `cbor:"4,keyasint"` // empty for calls
 }
 
+// LimitBranch returns the branch of a budget or a rate from a role, a ceiling or a policy. Such a
+// limit is at no point of its owner's chain. For a rate, limit is 0: its text keeps rates apart.
+func LimitBranch(owner capability.TokenID, audience string, limit uint64, unit string) capability.BranchID {
+	return capability.BranchID(nameHash(fmt.Sprintf("writ/v1/limit %s %s %d %s", owner, audience, limit, unit)))
+}
+
+// isLimit reports whether o has a LimitBranch, of the token's admission or its top grant.
+func (a *applier) isLimit(r *TokenRecord, o OwnedBudget) bool {
+	top, _ := a.tokens.origin(a.tokens.byID[r.Parent.Token])
+	return (o.Owner == r.Source || o.Owner == a.tokens.slots[top].id) && a.tokens.find(o.Owner) != nil &&
+		o.Branch == LimitBranch(o.Owner, r.Audience, o.Limit, o.Unit)
+}
+
 // checkOwned checks that each budget of a new token comes from its parent: it is at a point of
-// the presented chain, or the parent has it from its own parent.
+// the presented chain, or the parent has it from its own parent. A limit is the exception.
 func (a *applier) checkOwned(r *TokenRecord) error {
 	if len(r.Budgets) == 0 {
 		return nil
@@ -25,6 +39,13 @@ func (a *applier) checkOwned(r *TokenRecord) error {
 	for _, o := range r.Budgets {
 		switch {
 		case slices.Contains(parent.Budgets, o):
+		case a.isLimit(r, o):
+			if a.w.get(bucketBudgets, budgetKey(o.Owner, o.Branch)) != nil {
+				continue
+			}
+			if err := a.checkRoom(a.tokens.find(o.Owner), nil, len(r.Budgets)); err != nil {
+				return err
+			}
 		case o.Owner != parent.ID || !slices.Contains(r.Parent.Branches, o.Branch):
 			return refuse(api.CodeInvalid, "a budget does not come from the token's parent")
 		case a.w.get(bucketBudgets, budgetKey(o.Owner, o.Branch)) == nil:
@@ -38,7 +59,7 @@ func (a *applier) checkOwned(r *TokenRecord) error {
 func (a *applier) openOwned(r *TokenRecord) {
 	for _, o := range r.Budgets {
 		key := budgetKey(o.Owner, o.Branch)
-		if o.Owner != r.Parent.Token || a.w.get(bucketBudgets, key) != nil {
+		if o.Owner != r.Parent.Token && !a.isLimit(r, o) || a.w.get(bucketBudgets, key) != nil {
 			continue
 		}
 		e := a.tokens.find(o.Owner)

@@ -103,6 +103,7 @@ func (a *applier) beginIncarnation(h *Header, incarnation uint64, origin string,
 	// Earlier records of this entry belong to the trail that ends here.
 	a.flushAudit()
 	a.meta.Incarnation, a.meta.Origin = incarnation, origin
+	a.suspendTrust()
 	a.meta.ClusterKey++
 	a.meta.Revived, a.meta.MinStamp = h.Stamp, h.Stamp+1
 	a.edge = audit.Edge{}

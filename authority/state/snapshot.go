@@ -343,6 +343,8 @@ func (m *memory) loadRecord(bucket, k, v []byte) error {
 			return err
 		}
 		m.generations[string(k)] = r
+	case string(bucketBroker):
+		return m.loadTrust(k, v)
 	case string(bucketAttest):
 		return loadAttest(k, v)
 	case string(bucketSecrets):

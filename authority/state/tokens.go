@@ -38,7 +38,9 @@ func (h *Header) inWindow() bool {
 
 // Revokes reports whether a command only revokes. No clock, of a node or of a caller, may delay
 // such a command.
-func Revokes(k Kind) bool { return k == KindRevoke || k == KindReach || k == KindRemoveService }
+func Revokes(k Kind) bool {
+	return k == KindRevoke || k == KindReach || k == KindRemoveService || k == KindDisableAgent
+}
 
 // earlier returns the earlier result of the same request, if there is one.
 func (a *applier) earlier(h *Header, body any) (any, error) {
@@ -157,6 +159,9 @@ func (a *applier) issue(h *Header, b *Issue) (*TokenRecord, error) {
 			return nil, err
 		}
 	}
+	if err := a.checkAdmission(h, r); err != nil {
+		return nil, err
+	}
 	a.register(h, r)
 	detail := auditRecord{
 		Action: "issue", Token: r.ID.String(), Audience: r.Audience, Subject: r.Subject, Owner: r.Owner, Purpose: r.Purpose,
@@ -171,6 +176,7 @@ func (a *applier) issue(h *Header, b *Issue) (*TokenRecord, error) {
 	} else if g := r.AsGrant(); g != nil {
 		detail.Action, detail.Audiences = "grant", g.Audiences
 	}
+	a.admit(r, &detail)
 	a.audit(h, detail)
 	return r, nil
 }

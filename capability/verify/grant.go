@@ -304,8 +304,10 @@ func rankOf(level string) int {
 
 // Declare records a fact from a discharge's declare caveat. It does nothing unless
 // c.Discharge and c.Issued are set.
+//
+// The key "agent" is the exception: only the issued prefix of the token declares it.
 func (cl *Clearance) Declare(c Caveat, key, value []byte) {
-	if !c.Discharge || !c.Issued {
+	if !c.Issued || c.Discharge == (string(key) == "agent") {
 		return
 	}
 	g := cl.grant

@@ -81,6 +81,7 @@ type State interface {
 	Counts() state.Counts
 	IssuedBy(issuer string) int
 	Origin(capability.TokenID) state.Origin
+	Places(subject string) state.Origin
 }
 
 // Config configures a proposer. All fields except MaxTokens are required.

@@ -65,7 +65,9 @@ var errSpace = &api.Error{Code: api.CodeDiskFull, Detail: "the authority is shor
 // the proposing goroutine calls it.
 func (p *Proposer) roomFor(free uint64, h *state.Header) error {
 	switch {
-	case h.Kind == state.KindIssue && !p.registryTakes(h.Actor.Name), h.Kind == state.KindExchange && !p.registryTakesExchange(h.Actor.Token):
+	case h.Actor.Audience == state.Admitted && !p.registryHasShare(p.cfg.State.Places(h.Actor.Name)):
+		return errRegistry
+	case h.Kind == state.KindIssue && h.Actor.Audience != state.Admitted && !p.registryTakes(h.Actor.Name), h.Kind == state.KindExchange && !p.registryTakesExchange(h.Actor.Token):
 		return errRegistry
 	case free >= MinFree:
 		clear(p.fromReserve)
@@ -93,14 +95,18 @@ func (p *Proposer) registryTakes(issuer string) bool {
 // stop at half of the free places, so that the issuer can still issue. One grant gets a sixteenth
 // of the places that are left below that limit.
 func (p *Proposer) registryTakesExchange(grant capability.TokenID) bool {
-	o := p.cfg.State.Origin(grant)
+	return p.registryHasShare(p.cfg.State.Origin(grant))
+}
+
+func (p *Proposer) registryHasShare(o state.Origin) bool {
 	return 16*o.OfGrant < (p.cfg.MaxTokens-p.cfg.State.Counts().Tokens)/2-o.OfIssuer
 }
 
 // mayUseReserve reports whether a change is a revocation by an operator, or frees space.
 func mayUseReserve(h *state.Header) bool {
 	switch h.Kind {
-	case state.KindRevoke, state.KindRemoveService, state.KindRemoveMember, state.KindRemoveCompromised, state.KindRemoveSecret, state.KindRemovePoolMember:
+	case state.KindRevoke, state.KindRemoveService, state.KindRemoveMember, state.KindRemoveCompromised, state.KindRemoveSecret, state.KindRemovePoolMember,
+		state.KindDisableAgent:
 		return h.Actor.Audience == api.AdminAudience || h.Actor.Name == state.SystemActor
 	case state.KindIssue:
 		return h.Actor.Name == state.SystemActor // a root token for an operator who has none

@@ -1,0 +1,203 @@
+package state
+
+import (
+	"bytes"
+	"encoding/binary"
+	"slices"
+
+	bolt "go.etcd.io/bbolt"
+
+	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/capability"
+)
+
+// Admitted is the Actor.Audience of a person or workload without a credential. The proposer has
+// verified its token from a trusted issuer. No audience has this name.
+const Admitted = "a trusted issuer"
+
+// MaxIdentity bounds Admission.Identity, in bytes.
+const MaxIdentity = 16 << 10
+
+// Admission is the part of a record that tells how a person or workload got it.
+type Admission struct {
+	Identity []byte `cbor:"1,keyasint"` // JSON of trust.Identity
+	// Ties stand for the entries of the trust file that allowed it. It is revoked when one is removed.
+	Ties    []string           `cbor:"2,keyasint"`
+	Session capability.TokenID `cbor:"3,keyasint,omitzero"` // in which the person agreed
+	Shown   []Shown            `cbor:"4,keyasint,omitempty"`
+	// Once is the hash of the id of a token that is accepted once, until OnceUntil (Unix ms).
+	Once      Digest `cbor:"5,keyasint,omitzero"`
+	OnceUntil int64  `cbor:"6,keyasint,omitempty"`
+	// For the audit record:
+	Role string `cbor:"7,keyasint,omitempty"`
+	Flow string `cbor:"8,keyasint,omitempty"`
+}
+
+// Shown is an exchanged token of another issuer: first the subject's, then the actor's.
+type Shown struct {
+	Subject string `cbor:"1,keyasint"`
+	Issued  int64  `cbor:"2,keyasint"` // Unix ms
+}
+
+// SetAdmission makes the record the first of a person's or a workload's chain.
+func (r *TokenRecord) SetAdmission(ad *Admission) { r.Admission = encoded(ad) }
+
+// AsAdmission returns the record's own admission, or nil.
+func (r *TokenRecord) AsAdmission() *Admission {
+	ad := new(Admission)
+	if len(r.Admission) == 0 || decode(r.Admission, ad) != nil {
+		return nil
+	}
+	return ad
+}
+
+// Admitted returns the id of the record that has this token's admission. Zero: an operator issued it.
+func (r *TokenRecord) Admitted() capability.TokenID {
+	if len(r.Admission) > 0 {
+		return r.ID
+	}
+	return r.Source
+}
+
+// IsSession reports whether the record is a browser's session. An operator's credential has a key.
+func (r *TokenRecord) IsSession() bool {
+	return len(r.Admission) > 0 && r.Audience == api.AdminAudience && len(r.Grant) == 0 && len(r.Holders) == 0
+}
+
+// admissionOf returns the admission behind a token, or nil.
+func (a *applier) admissionOf(id capability.TokenID) *Admission {
+	if e := a.tokens.find(id); e == nil || !e.admitted {
+		return nil
+	}
+	if id = a.record(id).Admitted(); a.tokens.find(id) == nil {
+		return nil
+	}
+	return a.record(id).AsAdmission()
+}
+
+var errDistrusted = refuse(capability.CodeRevoked, "the trust file no longer allows it, or its agent was disabled")
+
+// checkAdmission checks that nothing behind a new token has ended since it was proposed.
+func (a *applier) checkAdmission(h *Header, r *TokenRecord) error {
+	switch {
+	case len(r.Agents) > maxActors:
+		return refuse(api.CodeInvalid, "too many agents")
+	case slices.ContainsFunc(r.Agents, func(name string) bool { return a.agents[name].disabled }):
+		return errDistrusted
+	case r.Source != (capability.TokenID{}):
+		if ad := a.admissionOf(r.Source); ad == nil || a.trust.Suspended || a.trust.lacks(ad.Ties) {
+			return errDistrusted
+		}
+		return nil
+	case len(r.Admission) == 0 && h.Actor.Audience != Admitted:
+		return nil
+	}
+	ad := r.AsAdmission()
+	switch {
+	case ad == nil || len(ad.Ties) == 0 || len(r.Admission) > 2*MaxIdentity || r.Subject != h.Actor.Name:
+		return refuse(api.CodeInvalid, "the admission is malformed")
+	case a.trust.Suspended || a.trust.lacks(ad.Ties):
+		return errDistrusted
+	case slices.ContainsFunc(r.Holders, a.holderRevoked):
+		return refuse(capability.CodeRevoked, "the key was revoked")
+	}
+	if ad.Session != (capability.TokenID{}) {
+		if e := a.tokens.find(ad.Session); e == nil || e.subject != nameHash(r.Subject) || e.notAfter <= h.now() || a.isRevoked(e, []capability.BranchID{e.tail}) {
+			return refuse(capability.CodeRevoked, "the person's session has ended")
+		}
+	}
+	return a.checkShown(ad, ad.used(a.w.tx))
+}
+
+// checkShown refuses tokens of other issuers that are revoked or used.
+func (m *memory) checkShown(ad *Admission, used bool) error {
+	for _, s := range ad.Shown {
+		if c, ok := m.revoked.subjects[nameHash(s.Subject)]; ok && s.Issued <= c.until {
+			return refuse(capability.CodeRevoked, "the subject was revoked after its token was signed")
+		}
+	}
+	if ad.Once == (Digest{}) {
+		return nil
+	}
+	// A restore or an Expire may have deleted the record of its use.
+	if len(ad.Shown) == 0 || ad.Shown[0].Issued < m.meta.Revived || ad.OnceUntil < m.meta.Expired || used {
+		return refuse(capability.CodeReplayed, "the assertion was used before")
+	}
+	return nil
+}
+
+// CheckShown returns the refusal of revoked or used tokens, without writing a log entry.
+func (m *Machine) CheckShown(ad *Admission) error {
+	var used bool
+	err := m.view(func(tx *bolt.Tx) error {
+		used = ad.used(tx)
+		return nil
+	})
+	if err == nil {
+		m.read(func(mem *memory) { err = mem.checkShown(ad, used) })
+	}
+	return err
+}
+
+func (ad *Admission) used(tx *bolt.Tx) bool {
+	return ad.Once != Digest{} && tx.Bucket(bucketBroker).Get(usedKey(ad.OnceUntil, ad.Once)) != nil
+}
+
+// usedKey sorts the used assertions by their end.
+func usedKey(until int64, id Digest) []byte {
+	return append(binary.BigEndian.AppendUint64([]byte(keyUsed), uint64(max(until, 0))), id[:]...)
+}
+
+// admit uses up the assertion of a new token, and completes its audit record.
+func (a *applier) admit(r *TokenRecord, detail *auditRecord) {
+	detail.Act = r.Agents
+	ad := r.AsAdmission()
+	if ad == nil {
+		return
+	}
+	if ad.Once != (Digest{}) {
+		a.w.add(bucketBroker, usedKey(ad.OnceUntil, ad.Once), []byte{1})
+	}
+	detail.Role, detail.Flow, detail.Session, detail.Address = ad.Role, ad.Flow, textOf(ad.Session), r.Address
+	if len(ad.Shown) > 1 {
+		detail.Workload = ad.Shown[1].Subject
+	}
+	if r.IsSession() {
+		detail.Action = "sign-in"
+	}
+}
+
+// expireUsed deletes the used assertions that ended before t (Unix ms).
+func (a *applier) expireUsed(t int64) {
+	var keys [][]byte
+	c, end := a.w.tx.Bucket(bucketBroker).Cursor(), usedKey(t, Digest{})
+	for k, _ := c.Seek([]byte(keyUsed)); k != nil && len(keys) < maxExpired && bytes.Compare(k, end) < 0; k, _ = c.Next() {
+		keys = append(keys, bytes.Clone(k))
+	}
+	for _, k := range keys {
+		a.w.delete(bucketBroker, k)
+	}
+}
+
+// distrusted reports whether a token has lost a tie or an agent, and is not revoked yet.
+func (a *applier) distrusted(e *tokenEntry) bool {
+	if _, dead := a.revoked.tokens[e.id]; dead || !e.admitted {
+		return false
+	}
+	r := a.record(e.id)
+	ad := r.AsAdmission()
+	return ad != nil && a.trust.lacks(ad.Ties) ||
+		slices.ContainsFunc(r.Agents, func(name string) bool { return r.ID.Millis() <= a.agents[name].cutoff })
+}
+
+// admittedAccount returns the account of all subjects of a trusted issuer. It differs from the
+// account of its operators, so that an operator's tokens leave room for sign-ins.
+func admittedAccount(subject string) string { return Admitted + " " + Account(subject) }
+
+// Places returns the places in the registry of a person or workload (OfGrant), and of all
+// subjects of its issuer (OfIssuer).
+func (m *Machine) Places(subject string) (o Origin) {
+	m.read(func(mem *memory) { o.OfGrant = mem.tokens.admitted[nameHash(subject)] })
+	o.Payer, o.OfIssuer = capability.TokenID(nameHash(subject)), m.IssuedBy(admittedAccount(subject))
+	return o
+}
