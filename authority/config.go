@@ -89,6 +89,10 @@ type Config struct {
 	// besides its node id, localhost and the loopback addresses.
 	Hosts []string
 
+	// PublicURL is the address of the listener for browsers and OAuth clients, without a path.
+	// All nodes have the same one. Empty: nobody signs in.
+	PublicURL string
+
 	// Version is the program's version, as Status reports it. Optional.
 	Version string
 

@@ -30,6 +30,7 @@ type Forwarded struct {
 	Remote string              `json:"remote"` // the client, as the first node saw it
 	Header map[string][]string `json:"header"`
 	Body   []byte              `json:"body,omitempty"`
+	Public bool                `json:"public,omitempty"` // it arrived at the public listener
 }
 
 // Answer is the leader's answer.

@@ -87,7 +87,11 @@ func (s *Server) answerForwarded(ctx context.Context, f *authority.Forwarded) *a
 	if len(f.Body) > 0 {
 		r.Body = readCloser{bytes.NewReader(f.Body)}
 	}
-	s.dispatch(w, r.WithContext(context.WithValue(ctx, forwardedKey{}, true)))
+	dispatch := s.dispatch
+	if f.Public {
+		dispatch = s.dispatchPublic
+	}
+	dispatch(w, r.WithContext(context.WithValue(ctx, forwardedKey{}, true)))
 	return &authority.Answer{Status: w.status, Header: w.header, Body: w.body.Bytes()}
 }
 

@@ -22,7 +22,8 @@ const (
 	laneExchanges
 	laneAttest
 	laneStrangers
-	laneFree // no limit: probes, metrics, feeds
+	lanePublic // only for forwarding
+	laneFree   // no limit: probes, metrics, feeds
 	lanesCount
 )
 
@@ -44,7 +45,8 @@ func newLanes(l *Limits) lanes {
 // Their sum is below the leader's limit for one peer (raftstore.MaxCalls). The rest is
 // for the nodes' own calls.
 var passingAtATime = [lanesCount]int{
-	laneIssues: 104, laneRevocations: 32, laneLeases: 32, laneReads: 16, laneExchanges: 16, laneAttest: 32, laneStrangers: 16,
+	laneIssues: 104, laneRevocations: 32, laneLeases: 32, laneReads: 16, laneExchanges: 16, laneAttest: 16, laneStrangers: 16,
+	lanePublic: 16,
 }
 
 // newPassing returns separate lanes for forwarded calls. All calls of one peer share a

@@ -32,6 +32,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/writ-dev/writ/authority"
+	"github.com/writ-dev/writ/authority/broker"
 	"github.com/writ-dev/writ/capability/verify"
 	"github.com/writ-dev/writ/caveats/pop"
 )
@@ -45,6 +46,8 @@ type Config struct {
 	// TLS replaces the authority's own TLS configuration, for example to use other
 	// certificates. TLS 1.3 is always required. nil: Authority.TLSConfig.
 	TLS *tls.Config
+	// ClientSecrets is the directory of broker.Broker.ClientSecrets. Empty: none.
+	ClientSecrets string
 	// Limits limits the resources that callers can use. Zero values are the defaults.
 	Limits Limits
 	// HideMetrics removes /metrics from this listener. Server.Metrics serves it
@@ -119,9 +122,12 @@ type Server struct {
 	proofs      *pop.Verifier
 	grantProofs *pop.Verifier // apart, because a grant can have the subject of an operator
 	mux         *http.ServeMux
-	memory      *room // bytes for requests in progress
-	streams     *room // open feeds
-	snapshots   *room // feeds that send a snapshot
+	broker      *broker.Broker
+	certificate atomic.Pointer[broker.Certificate] // of the public listener
+	public      *room                              // bytes for requests of the public listener
+	memory      *room                              // bytes for requests in progress
+	streams     *room                              // open feeds
+	snapshots   *room                              // feeds that send a snapshot
 	refusals    *refusals
 	lanes       lanes
 	passing     lanes // calls that this node forwards to the leader
@@ -183,6 +189,7 @@ func New(cfg Config) (*Server, error) {
 		s.mux.Handle(rt.method+" "+rt.pattern, s.serve(rt))
 	}
 	s.mux.HandleFunc(missPattern, s.miss)
+	s.mount()
 	// Keep this last: forwarded calls can arrive from here on, and need everything
 	// above.
 	s.a.HandleForwarded(s.answerForwarded)
@@ -211,9 +218,17 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	}
 	cfg = cfg.Clone()
 	cfg.MinVersion = tls.VersionTLS13
-	cfg = limitHandshakes(cfg, handshakesAtATime())
+	return s.listen(ctx, ln, cfg, s.Handler(), s.endFeeds)
+}
+
+// listen serves ln until ctx ends, without TLS if cfg is nil. It calls ending before it waits for
+// calls in progress.
+func (s *Server) listen(ctx context.Context, ln net.Listener, cfg *tls.Config, h http.Handler, ending func()) error {
+	if cfg != nil {
+		cfg = limitHandshakes(cfg, handshakesAtATime())
+	}
 	srv := &http.Server{
-		Handler:           s.Handler(),
+		Handler:           h,
 		TLSConfig:         cfg,
 		ReadHeaderTimeout: readHeaderTimeout,
 		ReadTimeout:       s.cfg.Limits.Timeout,
@@ -234,14 +249,20 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		},
 	}
 	served := make(chan error, 1)
-	go func() { served <- srv.ServeTLS(newConns(ln, s.cfg.Limits.Connections), "", "") }()
+	go func() {
+		if ln := newConns(ln, s.cfg.Limits.Connections); cfg == nil {
+			served <- srv.Serve(ln)
+		} else {
+			served <- srv.ServeTLS(ln, "", "")
+		}
+	}()
 	select {
 	case err := <-served:
-		s.endFeeds()
+		ending()
 		return fmt.Errorf("server: %w", err)
 	case <-ctx.Done():
 	}
-	s.endFeeds()
+	ending()
 	return s.shutDown(ctx, srv, served)
 }
 

@@ -55,6 +55,12 @@ type config struct {
 	TraceEndpoint  string   `toml:"trace_endpoint"`  // receives spans, OTLP over HTTP; empty: tracing is off
 	TraceRatio     float64  `toml:"trace_ratio"`     // share of the calls without a trace that are traced
 
+	PublicURL     string `toml:"public_url"` // where browsers and OAuth clients reach the cluster
+	PublicListen  string `toml:"public_listen"`
+	PublicCert    string `toml:"public_cert"`
+	PublicKey     string `toml:"public_key"`
+	ClientSecrets string `toml:"client_secrets"`
+
 	Dischargers []configDischarger `toml:"discharger"`
 
 	laxPolicy bool // set by writ dev and the background process
@@ -132,6 +138,11 @@ var settings = []setting{
 	{"peer_election", "how long a candidate waits for votes; at least peer_heartbeat, which it is by default", period(func(c *config) *duration { return &c.PeerElection })},
 	{"peer_lease", "how long a leader leads without a quorum; at most half of peer_heartbeat, which it is by default", period(func(c *config) *duration { return &c.PeerLease })},
 	{"moved_peers", "`NODE=HOST:PORT` of nodes that moved at the same time, apart by commas", list(func(c *config) *[]string { return &c.MovedPeers })},
+	{"public_url", "`URL` where browsers and OAuth clients reach the cluster; the same on all nodes", text(func(c *config) *string { return &c.PublicURL })},
+	{"public_listen", "`HOST:PORT` for browsers and OAuth clients", text(func(c *config) *string { return &c.PublicListen })},
+	{"public_cert", "`file` with the certificate chain for public_url; read again when it changes", text(func(c *config) *string { return &c.PublicCert })},
+	{"public_key", "`file` with that certificate's private key", text(func(c *config) *string { return &c.PublicKey })},
+	{"client_secrets", "`directory` with the client secret of each identity provider that demands one", text(func(c *config) *string { return &c.ClientSecrets })},
 	{"metrics_listen", "`HOST:PORT` to move /metrics to, in plain HTTP", text(func(c *config) *string { return &c.MetricsListen })},
 	{"max_connections", "how many connections to the API are open at a time", count(func(c *config) *int { return &c.MaxConnections })},
 	{"max_feeds", "how many feeds are open at a time", count(func(c *config) *int { return &c.MaxFeeds })},
@@ -274,6 +285,9 @@ func (c *config) check() error {
 		if err := checkListen("metrics_listen", c.MetricsListen); err != nil {
 			return err
 		}
+	}
+	if err := c.checkPublic(); err != nil {
+		return err
 	}
 	if err := c.checkPeers(); err != nil {
 		return err

@@ -29,6 +29,7 @@ type devOptions struct {
 	tpm      bool
 	life     time.Duration
 	listen   string
+	public   string
 	dir      string // made by the parent process, if detached
 }
 
@@ -63,6 +64,7 @@ over. With --tpm a software TPM runs beside it, so that attestation can be tried
 	f.BoolVar(&o.stop, "stop", false, "end the one that WRIT_DEV_DIR names")
 	f.DurationVar(&o.life, "for", 8*time.Hour, "end by itself after this `time`")
 	f.StringVar(&o.listen, "listen", "127.0.0.1:0", "`HOST:PORT` on a loopback address; port 0 is any")
+	f.StringVar(&o.public, "public-listen", "127.0.0.1:0", "the same for browsers and OAuth clients, in plain HTTP")
 	f.BoolVar(&o.tpm, "tpm", false, "start a software TPM (swtpm) beside it, with a policy named dev that it satisfies")
 	f.BoolVar(&o.untilEOF, "until-eof", false, "end when standard input does: for a parent process")
 	f.StringVar(&o.dir, "dir", "", "the directory")
@@ -74,6 +76,7 @@ over. With --tpm a software TPM runs beside it, so that attestation can be tried
 type devReady struct {
 	Addr          string `json:"addr"`
 	CAFingerprint string `json:"ca_fingerprint"`
+	PublicURL     string `json:"public_url"`
 	TokenFile     string `json:"token_file"`
 	Dir           string `json:"dir"`
 	TPM           string `json:"tpm,omitempty"`
@@ -85,6 +88,7 @@ func (r *devReady) print(p *printer) {
 	p.line("export WRIT_CA_FINGERPRINT=%s", r.CAFingerprint)
 	p.line("export WRIT_TOKEN_FILE=%s", shellQuote(r.TokenFile))
 	p.line("export %s=%s", envDevDir, shellQuote(r.Dir))
+	p.line("export %s=%s", envLoginURL, shellQuote(r.PublicURL))
 	if r.TPM != "" {
 		p.line("export %s=%s", envTPM, shellQuote(r.TPM))
 		p.line("export %s=%s", envTPMDir, shellQuote(r.TPMDir))
@@ -107,8 +111,10 @@ func (a *app) dev(cmd *cobra.Command, o *devOptions) error {
 	if o.life <= 0 {
 		return usage(cmd, "--for %s is no time to live", o.life)
 	}
-	if host, _, err := net.SplitHostPort(o.listen); err != nil || net.ParseIP(host) == nil || !net.ParseIP(host).IsLoopback() {
-		return usage(cmd, "--listen %q is no HOST:PORT on a loopback address: writ serve is for others", o.listen)
+	for flag, address := range map[string]string{"--listen": o.listen, "--public-listen": o.public} {
+		if host, _, err := net.SplitHostPort(address); err != nil || net.ParseIP(host) == nil || !net.ParseIP(host).IsLoopback() {
+			return usage(cmd, "%s %q is no HOST:PORT on a loopback address: writ serve is for others", flag, address)
+		}
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), o.life)
 	defer cancel()
@@ -136,14 +142,21 @@ func (a *app) dev(cmd *cobra.Command, o *devOptions) error {
 		return err
 	}
 	defer ln.Close()
+	public, err := net.Listen("tcp", o.public)
+	if err != nil {
+		return err
+	}
+	defer public.Close()
 	c := defaultConfig()
+	c.PublicURL, c.ClientSecrets = "http://"+public.Addr().String(), a.getenv(envOf("client_secrets"))
 	c.Node, c.DataDir, c.NodeKey = "dev", filepath.Join(dir, "data"), filepath.Join(dir, "node.key")
 	c.LogLevel, c.laxPolicy = "info", true
 	n, err := openNode(ctx, a, &c, c.logger(a.stderr), true)
 	if err != nil {
 		return err
 	}
-	r := devReady{Addr: ln.Addr().String(), CAFingerprint: n.fingerprint(), TokenFile: filepath.Join(dir, "root.token"), Dir: dir}
+	n.public = public
+	r := devReady{PublicURL: c.PublicURL, Addr: ln.Addr().String(), CAFingerprint: n.fingerprint(), TokenFile: filepath.Join(dir, "root.token"), Dir: dir}
 	if err := os.WriteFile(r.TokenFile, []byte(n.formed.RootToken+"\n"), 0o600); err != nil {
 		return errors.Join(err, n.Close())
 	}
@@ -191,7 +204,7 @@ func (a *app) devDetach(cmd *cobra.Command, o *devOptions) (err error) {
 		return errors.Join(err, os.RemoveAll(dir))
 	}
 	defer logFile.Close()
-	child := exec.Command(exe, "dev", "--detach", "--dir", dir, "--for", o.life.String(), "--listen", o.listen, "--output", a.output)
+	child := exec.Command(exe, "dev", "--detach", "--dir", dir, "--for", o.life.String(), "--listen", o.listen, "--public-listen", o.public, "--output", a.output)
 	if o.tpm {
 		child.Args = append(child.Args, "--tpm")
 	}

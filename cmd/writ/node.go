@@ -21,6 +21,7 @@ import (
 
 	"github.com/writ-dev/writ/authority"
 	"github.com/writ-dev/writ/authority/audit"
+	"github.com/writ-dev/writ/authority/broker"
 	"github.com/writ-dev/writ/authority/offline"
 	"github.com/writ-dev/writ/authority/seal"
 	"github.com/writ-dev/writ/authority/server"
@@ -37,6 +38,10 @@ type node struct {
 	log    *slog.Logger
 	spans  trace.TracerProvider // nil: tracing is off
 	limits server.Limits
+
+	public        net.Listener        // for browsers and OAuth clients; nil: none
+	certificate   *broker.Certificate // of public; nil: plain HTTP
+	clientSecrets string
 
 	opened func(*authority.Authority) // for failpoints; nil in every other build
 }
@@ -119,11 +124,11 @@ func openMember(ctx context.Context, c *config, log *slog.Logger, form bool, api
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(collectAt)
 	}
-	n := &node{fatal: make(chan error, 1), log: log, limits: c.limits()}
+	n := &node{fatal: make(chan error, 1), log: log, limits: c.limits(), clientSecrets: c.ClientSecrets}
 	cfg := authority.Config{
 		Dir: c.DataDir, NodeID: c.Node, KeyFile: c.NodeKey, Passphrase: c.passphrase(), Protector: protector(c.NodeKeyTPM),
 		Bootstrap: form, Recovery: c.Recovery, Bound: time.Duration(c.Bound), RotateEvery: time.Duration(c.RotateEvery),
-		Dischargers: dischargers, Hosts: c.Hosts, Version: version().Version, LaxPolicy: c.laxPolicy,
+		Dischargers: dischargers, Hosts: c.Hosts, Version: version().Version, LaxPolicy: c.laxPolicy, PublicURL: c.PublicURL,
 		OnFatal: func(err error) {
 			select {
 			case n.fatal <- err:
@@ -176,7 +181,7 @@ func (n *node) serve(ctx context.Context, ln, metrics net.Listener) error {
 	defer n.Close()
 	defer ln.Close()
 	defer runtime.KeepAlive(make([]byte, ballast))
-	s, err := server.New(server.Config{Authority: n.Authority, Logger: n.log, HideMetrics: metrics != nil, TracerProvider: n.spans, Limits: n.limits})
+	s, err := server.New(server.Config{Authority: n.Authority, Logger: n.log, HideMetrics: metrics != nil, TracerProvider: n.spans, Limits: n.limits, ClientSecrets: n.clientSecrets})
 	if err != nil {
 		return err
 	}
@@ -194,7 +199,7 @@ func (n *node) serve(ctx context.Context, ln, metrics net.Listener) error {
 		case <-ctx.Done():
 		}
 	}()
-	err = s.Serve(ctx, ln)
+	err = n.serveListeners(ctx, s, ln)
 	if cause, ok := errors.AsType[fatalError](context.Cause(ctx)); ok {
 		return cause
 	}

@@ -86,6 +86,11 @@ func (a *app) serve(cmd *cobra.Command, o *serveOptions) error {
 	if o.exit && !o.form && o.join == nil {
 		return usage(cmd, "--exit needs --init")
 	}
+	log := c.logger(a.stderr)
+	certificate, err := c.publicFiles(log)
+	if err != nil {
+		return err
+	}
 	if o.check {
 		if err := checkDir(c.DataDir); err != nil {
 			return err
@@ -98,7 +103,13 @@ func (a *app) serve(cmd *cobra.Command, o *serveOptions) error {
 		return err
 	}
 	defer ln.Close()
-	var metrics net.Listener
+	var metrics, public net.Listener
+	if c.PublicListen != "" {
+		if public, err = net.Listen("tcp", c.PublicListen); err != nil {
+			return err
+		}
+		defer public.Close()
+	}
 	if c.MetricsListen != "" {
 		if metrics, err = net.Listen("tcp", c.MetricsListen); err != nil {
 			return err
@@ -112,7 +123,6 @@ func (a *app) serve(cmd *cobra.Command, o *serveOptions) error {
 		}
 		defer file.Close()
 	}
-	log := c.logger(a.stderr)
 	spans, flush, err := c.tracing(cmd.Context(), log)
 	if err != nil {
 		return err
@@ -125,7 +135,7 @@ func (a *app) serve(cmd *cobra.Command, o *serveOptions) error {
 		}
 		return err
 	}
-	n.spans = spans
+	n.spans, n.public, n.certificate = spans, public, certificate
 	r := ready{Addr: c.reachedAt(ln.Addr()), CAFingerprint: n.fingerprint()}
 	if metrics != nil {
 		r.MetricsAddr = metrics.Addr().String()

@@ -34,6 +34,7 @@ Codes are stable. Those of a refusal are the ones that services answer with.
   WRIT_TOKEN_FILE      file with the credential that commands act with
   WRIT_TOKEN           that credential itself, where a file is impossible
   WRIT_KEY_FILE        file with the key that this credential names, where it names one
+  WRIT_LOGIN_URL       the authority's public URL, for writ login
   WRIT_GRANT_FILE      file with the grant of an agent; WRIT_KEY_FILE then has its key
   WRIT_KEY_STORE       for a new grant's key: tpm, keyring or file; else the first that works
   WRIT_TPM             the TPM: a device, unix:PATH or tcp:HOST:PORT; /dev/tpmrm0 unless set
@@ -72,6 +73,14 @@ A TOML file; a key that is not known is an error. Beside each key, its default.
   peer_lease = "100ms"                 how long a leader leads without a quorum
   moved_peers = []                     "n2=10.0.1.2:7481": where others are, if several nodes
                                        moved at once and so cannot find each other
+  public_url = ""                      where browsers and OAuth clients reach the cluster:
+                                       https://HOST, the same on all nodes
+  public_listen = ""                   this node's listener for them
+  public_cert = ""                     its certificate chain, read again when it changes;
+                                       without one, plain HTTP on a loopback address
+  public_key = ""                      the certificate's private key
+  client_secrets = ""                  directory with a file, named after the issuer, for
+                                       each identity provider that demands a client secret
   metrics_listen = ""                  moves /metrics there, in plain HTTP
   max_connections = 4096               open at a time, of the API
   max_feeds = 2048                     feeds among them

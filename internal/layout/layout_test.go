@@ -48,6 +48,9 @@ var layers = map[string][]string{
 	"internal":                {"capability", "caveats", "authority", "raftstore", "guard", "internal"},
 	"testdata":                {"capability", "caveats", "testdata"},
 
+	"authority/oidc":              {"authority/oidc"},
+	"authority/broker/brokertest": {"authority", "internal/ports"},
+
 	"authority/internal/keyring": {"capability", "authority"},
 	"authority/internal/datadir": {"capability", "authority", "raftstore"},
 	"authority/internal/peers":   {"capability", "authority", "raftstore"},
