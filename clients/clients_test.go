@@ -37,7 +37,8 @@ type authority struct{ env map[string]string }
 func start(t *testing.T) *authority {
 	t.Helper()
 	cmd := exec.Command("../bin/writ", "dev", "--until-eof", "--output", "json")
-	cmd.Stderr = os.Stderr
+	secrets := t.TempDir()
+	cmd.Stderr, cmd.Env = os.Stderr, append(os.Environ(), "WRIT_CLIENT_SECRETS="+secrets)
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -59,12 +60,14 @@ func start(t *testing.T) *authority {
 		Addr          string `json:"addr"`
 		CAFingerprint string `json:"ca_fingerprint"`
 		TokenFile     string `json:"token_file"`
+		PublicURL     string `json:"public_url"`
 	}
 	if err := json.NewDecoder(stdout).Decode(&ready); err != nil {
 		t.Fatal(err)
 	}
 	return &authority{map[string]string{
 		"WRIT_ADDR": ready.Addr, "WRIT_CA_FINGERPRINT": ready.CAFingerprint, "WRIT_TOKEN_FILE": ready.TokenFile,
+		"WRIT_LOGIN_URL": ready.PublicURL, "WRIT_CLIENT_SECRETS": secrets,
 	}}
 }
 
