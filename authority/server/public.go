@@ -68,7 +68,7 @@ func (s *Server) dispatchPublic(to http.ResponseWriter, r *http.Request) {
 	defer takeHeader(r)()
 	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Limits.Timeout)
 	defer cancel()
-	r = r.WithContext(ctx)
+	r = r.WithContext(authority.WithRemote(ctx, remote(r)))
 	w, start := &statusWriter{to, http.StatusOK}, time.Now()
 	defer func() { s.metrics.observe("public "+cmp.Or(r.Pattern, "none"), w.status, time.Since(start)) }()
 
