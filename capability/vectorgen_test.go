@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -410,7 +411,13 @@ func dischargeVectors() []vector {
 		d = d.first("bound " + root.pts[1])
 		m.add(name, rawText(root.bytes(), d.bytes()), "ok", func(v *vector) { v.Declared = want })
 	}
-	declare("declares to an issued caveat", 2, raw("declare device d1"), vectorField{"device", "string", "d1"})
+	sealed := raw("declare device d1")
+	tag, chain := stdHMAC(chainKey(key), []byte("writ/v1/seal")), stdHMAC(chainKey(key), sealed.sig[:])
+	mac := stdHMAC(chainKey(key), append(tag[:], chain[:]...))
+	seal := fmt.Sprintf("declare writ.seal %x", mac[:16])
+	declare("declares to an issued caveat", 2, sealed.first(seal, "declare role admin"), vectorField{"device", "string", "d1"}, vectorField{"role", "string", ""})
+	declare("declares without a seal", 2, raw("declare role admin"), vectorField{"role", "string", ""})
+	set("with the seal of other declarations", "discharge_invalid", r, raw("declare role admin", seal, bound))
 	set("declare in the root", "unknown_caveat", rawRoot("declare device d1"))
 	return m.out
 }

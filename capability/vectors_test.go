@@ -201,7 +201,7 @@ func (v *vector) run(t *testing.T) {
 		t.Errorf("branches %v, want %v", branches, v.Branches)
 	}
 	for _, d := range v.Declared {
-		if value, ok := g.Declared(d.Name); !ok || value != d.Value {
+		if value, ok := g.Declared(d.Name); ok != (d.Value != "") || value != d.Value {
 			t.Errorf("declared %s is %q, want %q", d.Name, value, d.Value)
 		}
 	}

@@ -303,8 +303,8 @@ func (k *DischargerKey) OpenCaveat(id []byte) (*OpenedCaveat, error) {
 
 // Discharge returns the discharge. It has these conditions, followed by a bound caveat
 // for the branch in the caveat id. Every holder can append caveats to a discharge, so a
-// declare caveat counts only before the bound caveat. Discharge does not check Expires:
-// the caller must compare it with its own clock first.
+// declare caveat counts only before a seal, which Discharge adds if there is one.
+// Discharge does not check Expires: the caller must compare it with its own clock first.
 //
 // Errors: CodeMalformed for a condition that is empty or a bound caveat; CodeTooLarge.
 func (o *OpenedCaveat) Discharge(conditions ...string) (*capability.Token, error) {
@@ -321,5 +321,24 @@ func (o *OpenedCaveat) Discharge(conditions ...string) (*capability.Token, error
 	if err != nil {
 		return nil, err
 	}
-	return d.AttenuateExact(append(slices.Clone(conditions), wire.BoundWord+" "+o.Branch.String())...)
+	conditions = slices.Clone(conditions)
+	if slices.ContainsFunc(conditions, func(c string) bool { return strings.HasPrefix(c, "declare ") }) {
+		conditions = append(conditions, o.seal(conditions))
+	}
+	return d.AttenuateExact(append(conditions, wire.BoundWord+" "+o.Branch.String())...)
+}
+
+// seal returns the condition that shows a verifier that the discharger wrote these conditions.
+func (o *OpenedCaveat) seal(conditions []string) string {
+	var h wire.Hasher
+	var key, sig [32]byte
+	h.Init()
+	copy(key[:], "macaroons-key-generator") // as macaroon.New derives the key of a chain
+	h.Sum(&key, &key, o.key[:])
+	h.Sum(&sig, &key, o.id)
+	for _, c := range conditions {
+		h.Sum(&sig, &sig, []byte(c))
+	}
+	text := h.Seal(&key, &sig)
+	return wire.SealPrefix + string(text[:])
 }

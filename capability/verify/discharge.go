@@ -1,6 +1,7 @@
 package verify
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"crypto/subtle"
 
@@ -63,11 +64,12 @@ func (g *Grant) checkDischarge(h *wire.Hasher, c *wire.CaveatSpan, sig *[32]byte
 	m := &g.layout.Macaroons[d]
 	*use = dischargeUse{used: true, issued: issued, said: m.First}
 	for i := m.First; i < m.Last; i++ {
-		if c := &g.layout.Caveats[i]; !c.ThirdParty() && wire.IsBound(c.ID.Of(set)) {
+		if c := &g.layout.Caveats[i]; !c.ThirdParty() && bytes.HasPrefix(c.ID.Of(set), []byte(wire.SealPrefix)) {
 			use.said = i
 			break
 		}
 	}
+	caveatKey := key
 	if h != nil {
 		h.Sum(&key, &key, m.ID.Of(set))
 	}
@@ -76,6 +78,11 @@ func (g *Grant) checkDischarge(h *wire.Hasher, c *wire.CaveatSpan, sig *[32]byte
 		if c.ThirdParty() {
 			if code := g.checkDischarge(h, c, &key, point, issued && i < use.said); code != "" {
 				return code
+			}
+		}
+		if h != nil && i == use.said && i > m.First {
+			if seal := h.Seal(&caveatKey, &key); subtle.ConstantTimeCompare(seal[:], c.ID.Of(set)[len(wire.SealPrefix):]) != 1 {
+				return capability.CodeDischargeInvalid
 			}
 		}
 		if h != nil {

@@ -100,9 +100,8 @@ func (g *Grant) AppendBranches(dst []capability.BranchID) []capability.BranchID 
 func (g *Grant) LogLevel() string { return g.logLevel }
 
 // Declared returns a fact declared by a discharge that the minter required. If two
-// declarations of a key differ, it returns none. OpenedCaveat.Discharge adds a bound
-// condition. If a discharger adds none, the holder can append declarations itself, and
-// they prove nothing.
+// declarations of a key differ, it returns none. A fact counts only before the seal that
+// OpenedCaveat.Discharge adds, so a holder cannot append one.
 func (g *Grant) Declared(key string) (string, bool) {
 	value, found := "", false
 	for _, d := range g.declared {
