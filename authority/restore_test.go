@@ -197,8 +197,8 @@ func TestRestoreLetsNothingComeBack(t *testing.T) {
 		if _, err := n.Join(t.Context(), Call{}, &api.JoinRequest{Name: "files", JoinSecret: service.JoinSecret}); err == nil {
 			t.Error("a join secret that was spent is good again")
 		}
-		if _, _, err := openBackup(t, takeBackup(t, n)).Inspect(recovery); err != nil {
-			t.Errorf("the recovery recipient is forgotten: %v", err)
+		if _, _, err := openBackup(t, takeBackup(t, n)).Inspect(recovery); err == nil {
+			t.Error("the recovery recipient of the backup is back")
 		}
 		// The new incarnation works.
 		fresh, err := n.Issue(t.Context(), Call{Caller: newRoot}, issueRequest("action read"))

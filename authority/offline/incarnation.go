@@ -89,7 +89,7 @@ func (o *Options) revive(ctx context.Context, identity, opener *seal.Identity, r
 
 // nextKeys returns the keys of a new incarnation. The master, admin and discharger keys are
 // new. The keys of the CA and of the audit log stay, since clients pin them, and so do the
-// masters in KeepEpochs.
+// masters in KeepEpochs. The recovery recipient is dropped: a lost change may have replaced it.
 func (o *Options) nextKeys(m *state.Machine, identity *seal.Identity) []state.SealedKey {
 	next := append(keyring.Following(m),
 		state.SealedKey{Purpose: state.PurposeDischarger, Epoch: 1},
@@ -97,7 +97,7 @@ func (o *Options) nextKeys(m *state.Machine, identity *seal.Identity) []state.Se
 	keys, _ := m.SealedState()
 	for _, k := range keys {
 		switch k.Purpose {
-		case state.PurposeRecovery, state.PurposeCA, state.PurposeAudit:
+		case state.PurposeCA, state.PurposeAudit:
 			next = append(next, k)
 		case state.PurposeMaster:
 			if slices.Contains(o.KeepEpochs, k.Epoch) {

@@ -318,6 +318,7 @@ func (o *restoreFlags) finish(a *app, cmd *cobra.Command, do func() (*offline.Re
 		for _, s := range answer.Services {
 			p.line("add again: %s", s)
 		}
+		p.line("there is no recovery recipient now; set it again: writ keys set-recovery")
 	})
 }
 
