@@ -246,6 +246,9 @@ func (s *attestStore) Accept(ctx context.Context, e *discharger.Accepted) error 
 	until, conditions := e.Until, slices.Clip(e.Conditions)
 	return askAgain(func() error {
 		if c := e.Caveat; c != nil {
+			if err := s.mayEnroll(e); err != nil {
+				return err
+			}
 			now, evidence := s.a.Now(), policy.Evidence{Holder: body.Holder, Attested: []string{r.Policy}}
 			v, err := s.a.judgeDischarge(ctx, c.Token, c.Condition, policy.FlowAttest, evidence, until.Sub(now), conditions)
 			if err != nil {
@@ -261,6 +264,19 @@ func (s *attestStore) Accept(ctx context.Context, e *discharger.Accepted) error 
 		}
 		return s.propose(ctx, r.Device, state.KindAttest, body, false, func(now int64) error { return s.a.machine.MayAttest(body, now) })
 	})
+}
+
+// mayEnroll refuses an unknown device, unless this authority issued its caveat. Anyone can seal a
+// caveat to the discharger's public key.
+func (s *attestStore) mayEnroll(e *discharger.Accepted) error {
+	if d, err := s.a.machine.Device(e.Result.Device); err != nil || d != nil {
+		return err
+	}
+	r, err := s.a.machine.Token(e.Caveat.Token)
+	if err == nil && (r == nil || !bytes.Contains(r.Unsigned, e.CaveatID)) {
+		return attest.Refuse(attest.ReasonUnexpected, "the device is not enrolled, and this authority did not issue the caveat: writ device enroll")
+	}
+	return err
 }
 
 // Fail implements discharger.Store.

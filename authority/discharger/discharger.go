@@ -52,6 +52,7 @@ type Accepted struct {
 	By        string // the caller that requested an enrolment
 	// These describe the discharge; nil and zero for an enrolment.
 	Caveat     *minter.OpenedCaveat
+	CaveatID   []byte
 	Until      time.Time
 	Conditions []string
 }
@@ -285,6 +286,7 @@ func (s *Service) judge(req *attest.FinishRequest) (*Accepted, *Failed, error) {
 		return nil, nil, err
 	}
 	a := &Accepted{
+		CaveatID:  b.caveat,
 		Challenge: [attest.ChallengeIDSize]byte(p.ID), Expires: p.Expires, Result: result, Posture: req.Posture, Evidence: evidence, By: b.by,
 	}
 	if len(b.caveat) == 0 {

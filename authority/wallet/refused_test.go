@@ -203,6 +203,7 @@ func TestEndedCaveat(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 	r.wantLogged("the caveat ended at")
+	r.discharge(r.machine, r.mint(nil)) // enrolls the machine
 	// A discharge never outlives its caveat.
 	ends := time.Now().Add(30 * time.Second)
 	whole, until, err := r.machine.wallet.Discharge(t.Context(), hung(ends))
@@ -419,5 +420,37 @@ func TestAttestedOperatorIsNotLockedOut(t *testing.T) {
 		if _, err := desk.Revoke(t.Context(), req); code(err) != capability.CodeActionDenied {
 			t.Errorf("by %s: %v", kind, err)
 		}
+	}
+}
+
+// A stranger with a good TPM seals its own caveat, with a made-up token id or with a real one.
+func TestStrangerEnrollsNothing(t *testing.T) {
+	t.Parallel()
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	r := newRig(t, nil)
+	list, err := r.root.Dischargers(t.Context())
+	check(err)
+	in, err := r.mint(nil).Inspect()
+	check(err)
+	for _, id := range []capability.TokenID{in.Identifier.ID, capability.NewTokenID(time.Now().UnixMilli(), [10]byte{})} {
+		in.Identifier.ID = id
+		forged, err := minter.Mint(capability.NewRootKey([32]byte{1}), in.Identifier, minter.Caveat{
+			ThirdParty: &minter.ThirdParty{Condition: "attested prod", AnyMachine: true},
+			To:         minter.DischargerPublicKey(list.Dischargers[0].PublicKey), Location: wallet.OwnLocation,
+		})
+		check(err)
+		if _, _, err := r.machine.wallet.Discharge(t.Context(), forged); code(err) != api.CodeAttestation {
+			t.Error(err)
+		}
+	}
+	r.wantLogged("did not issue the caveat")
+	devices, err := r.root.Devices(t.Context(), "", 0)
+	if check(err); len(devices.Devices) != 0 {
+		t.Errorf("%+v", devices)
 	}
 }
