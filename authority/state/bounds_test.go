@@ -63,14 +63,15 @@ func TestJoinSecretsAreRevoked(t *testing.T) {
 	}
 	r.stamp += 2 * 3_600_000
 	r.must(KindExpire, &Expire{T: r.stamp})
-	if gone, err := r.m.Token(by.Token); err != nil || gone != nil {
-		t.Fatalf("the credential is still there: %v", err)
+	if kept, err := r.m.Token(by.Token); err != nil || kept == nil {
+		t.Fatalf("the credential cannot be revoked by its id: %v", err)
 	}
 	revoke := &revocation.Revocation{Kind: revocation.Subject, Subject: "brief", Reason: "left", Expires: r.stamp + 3_600_000}
 	if known, credentials, err := r.m.Reaches(revoke); err != nil || !known || !credentials {
 		t.Errorf("known: %v, credentials: %v, %v", known, credentials, err)
 	}
 	r.must(KindRevoke, revoke)
+	r.must(KindExpire, &Expire{T: r.stamp})
 	if known, _, err := r.m.Reaches(revoke); err != nil || known {
 		t.Errorf("a join token is left: %v", err)
 	}

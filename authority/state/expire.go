@@ -22,9 +22,27 @@ const maxExpired = 4096
 // were renewed from.
 const keepParents = MaxAdminTTL
 
-// expires reports whether an Expire of t (Unix ms) deletes the token's record.
-func (e *tokenEntry) expires(t int64) bool {
-	return e.used && e.keep < t && (e.child == 0 || e.notAfter+keepParents.Milliseconds() < t)
+// deletable returns a test whether an Expire of t (Unix ms) deletes a token's record. The record
+// of a credential also stays while a join secret or a join token that it made can be used.
+func (m *memory) deletable(t int64) func(*tokenEntry) bool {
+	var parents []*Parent
+	for _, s := range m.services {
+		if s.JoinHash != (Digest{}) {
+			parents = append(parents, s.Maker)
+		}
+	}
+	for _, r := range m.cluster.joins {
+		parents = append(parents, r.Maker)
+	}
+	makers := make(map[capability.TokenID]bool)
+	for _, p := range parents {
+		if p != nil {
+			makers[p.Token] = true
+		}
+	}
+	return func(e *tokenEntry) bool {
+		return e.used && e.keep < t && !makers[e.id] && (e.child == 0 || e.notAfter+keepParents.Milliseconds() < t && !m.reaching())
+	}
 }
 
 // Expire deletes all records that ended before T. Result: *ExpireResult.
@@ -84,8 +102,9 @@ func (m *Machine) Due(t int64) (due bool, err error) {
 
 // due is the part of Due that needs only the index.
 func (m *memory) due(t int64) bool {
+	deletable := m.deletable(t)
 	for i := range m.tokens.slots {
-		if m.tokens.slots[i].expires(t) {
+		if deletable(&m.tokens.slots[i]) {
 			return true
 		}
 	}
@@ -175,14 +194,13 @@ func (l *least) sorted() [][]byte {
 
 func (a *applier) expireTokens(t int64) (tokens, leases int) {
 	var ids least
+	deletable := a.deletable(t)
 	for i := range a.tokens.slots {
-		if e := &a.tokens.slots[i]; e.expires(t) && (e.child == 0 || !a.reaching()) {
+		if e := &a.tokens.slots[i]; deletable(e) {
 			ids.add("", e.id[:])
 		}
 	}
 	todo := ids.sorted()
-	issuers := make(map[capability.TokenID]*Parent) // of the deleted credentials
-	admin := nameHash(api.AdminAudience)
 	for i := 0; i < len(todo) && tokens < maxExpired; {
 		id := capability.TokenID(todo[i])
 		e := a.tokens.find(id)
@@ -190,15 +208,8 @@ func (a *applier) expireTokens(t int64) (tokens, leases int) {
 			i++ // it went with its last child
 			continue
 		}
-		if a.reaching() && (e.child != 0 || a.parentRevoked(e)) {
-			i++ // a pass still needs the record, for its children or its join secrets
-			continue
-		}
 		tokens++
 		parent := e.parent
-		if parent != 0 && e.audience == admin && !e.grant {
-			issuers[id] = a.record(id).Parent
-		}
 		if e.budgets > 0 {
 			n := a.w.deletePrefixed(bucketLeases, id[:], func(k, _ []byte) { a.w.delete(bucketLeaseTokens, k[16:]) })
 			leases += n
@@ -208,40 +219,13 @@ func (a *applier) expireTokens(t int64) (tokens, leases int) {
 		}
 		a.w.delete(bucketTokens, id[:])
 		a.tokens.remove(id)
-		if p := &a.tokens.slots[parent]; parent != 0 && p.expires(t) {
+		if p := &a.tokens.slots[parent]; parent != 0 && deletable(p) {
 			todo[i] = bytes.Clone(p.id[:]) // next
 		} else {
 			i++
 		}
 	}
-	a.inheritJoins(issuers)
 	return tokens, leases
-}
-
-// inheritJoins moves the unused join secrets and join tokens of deleted credentials to the
-// credentials that issued them, so that revoking those still cancels the secrets.
-func (a *applier) inheritJoins(issuers map[capability.TokenID]*Parent) {
-	heir := func(maker *Parent) *Parent {
-		for maker != nil && issuers[maker.Token] != nil {
-			maker = issuers[maker.Token]
-		}
-		return maker
-	}
-	for _, name := range sortedKeys(a.services) {
-		if s := *a.services[name]; s.JoinHash != (Digest{}) && heir(s.Maker) != s.Maker {
-			s.Maker = heir(s.Maker)
-			a.putService(&s)
-		}
-	}
-	var joins []JoinTokenRecord
-	prefixed(a.w.tx, bucketMembers, []byte{'j'}, func(k, _ []byte) { joins = append(joins, *a.cluster.joins[Digest(k[1:])]) })
-	for _, r := range joins {
-		if maker := heir(r.Maker); maker != r.Maker {
-			r.Maker = maker
-			a.w.put(bucketMembers, joinTokenKey(r.Hash), encoded(&r))
-			a.cluster.joins[r.Hash] = &r
-		}
-	}
 }
 
 func (a *applier) expireRevocations(t int64) int {

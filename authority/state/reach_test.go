@@ -123,7 +123,7 @@ func TestSecondRevocationWaitsForTheSteps(t *testing.T) {
 }
 
 // A thief issues credentials that end at once, and makes join secrets with the last one.
-func TestJoinsEndWithAncestorOfDeletedMaker(t *testing.T) {
+func TestJoinsEndWithAncestorOfEndedMaker(t *testing.T) {
 	r := formed(t)
 	stolen, chain := r.issue("stolen", "writ", "ops"), []capability.BranchID{bits("chain")}
 	by := Actor{Name: "ops", Audience: "writ", Token: stolen, Branches: chain}
@@ -143,7 +143,7 @@ func TestJoinsEndWithAncestorOfDeletedMaker(t *testing.T) {
 		}
 	}
 	r.stamp += 2000
-	if n := r.must(KindExpire, &Expire{T: r.stamp}).(*ExpireResult).Tokens; n != 2 {
+	if n := r.must(KindExpire, &Expire{T: r.stamp}).(*ExpireResult).Tokens; n != 0 {
 		t.Fatalf("%d records were deleted", n)
 	}
 	for _, branch := range []string{"another", "chain"} {

@@ -243,9 +243,8 @@ func (m *memory) joinsOf(subject string) bool {
 	}) || slices.ContainsFunc(slices.Collect(maps.Values(m.cluster.joins)), func(r *JoinTokenRecord) bool { return made(r.By) })
 }
 
-// ended reports whether a subject's credential was revoked. This also works if the registry has
-// deleted the credential, which may have expired before the secrets that it created. Revoking a
-// subject also ends the credentials that it issued for itself, which are named SUBJECT:….
+// ended reports whether a subject's credential was revoked. Revoking a subject also ends
+// the credentials that it issued for itself, which are named SUBJECT:….
 func (a *applier) ended(subject string, credential *Parent, bindings []string) bool {
 	if credential == nil {
 		return false
