@@ -1,11 +1,15 @@
 package authority_test
 
 import (
+	"bytes"
 	"crypto/ed25519"
 	"crypto/rand"
 	"errors"
+	"os"
+	"path/filepath"
 	"testing"
 
+	"github.com/writ-dev/writ/authority"
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/authoritytest"
 	"github.com/writ-dev/writ/authority/operator"
@@ -40,8 +44,12 @@ func TestStrangersLeaveNothing(t *testing.T) {
 	defer stranger.Close()
 	before := first.Status().Applied
 	const guesses = 200
+	thief := joinRequest(t, "thief", "writ_join_x")
 	for range guesses {
-		if _, err := operator.New(stranger).ClusterJoin(t.Context(), *joinRequest(t, "thief", "writ_join_x")); !errors.Is(err, api.CodeUnauthorized) {
+		if _, err := first.Join(t.Context(), authority.Call{}, &api.JoinRequest{Name: "thief", JoinSecret: "writ_join_x"}); !errors.Is(err, api.CodeUnauthorized) {
+			t.Fatalf("a made-up secret: %v", err)
+		}
+		if _, err := operator.New(stranger).ClusterJoin(t.Context(), *thief); !errors.Is(err, api.CodeUnauthorized) {
 			t.Fatalf("a made-up token: %v", err)
 		}
 	}
@@ -55,5 +63,13 @@ func TestStrangersLeaveNothing(t *testing.T) {
 	}
 	if _, err := c.Add(t.Context(), api.ClusterTokenRequest{}); err != nil {
 		t.Errorf("a node with a token: %v", err)
+	}
+	// A wrap names its recipient. This reads every page of the log, the free ones too.
+	log, err := os.ReadFile(filepath.Join(c.Dir, "n1", "data", "raft", "raft.db"))
+	if err != nil || !bytes.Contains(log, []byte("wrap/n2")) {
+		t.Fatalf("the log does not show the wrap of a real node: %v", err)
+	}
+	if bytes.Contains(log, thief.Recipient) || bytes.Contains(log, []byte("thief")) {
+		t.Error("the log has the stranger's name or key")
 	}
 }

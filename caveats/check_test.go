@@ -718,3 +718,16 @@ func TestAnyCall(t *testing.T) {
 		}
 	}
 }
+
+// A pattern with /** does not match its own folder. The refusal says so, and only then.
+func TestFolderHint(t *testing.T) {
+	h, req := newHarness(t, blocklist{}), readRequest()
+	req.Resource = []string{"repos", "x", "issues"}
+	for condition, hint := range map[string]bool{
+		"resource repos/x/issues/**": true, "when action read resource a repos/*/issues/**": true, "resource repos/x/pulls/**": false,
+	} {
+		if err := h.verify(mint(t, condition), req); !errors.Is(err, capability.CodeResourceDenied) || strings.Contains(err.Error(), "name both") != hint {
+			t.Errorf("%s: %v", condition, err)
+		}
+	}
+}

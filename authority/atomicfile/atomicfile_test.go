@@ -33,3 +33,18 @@ func TestReplace(t *testing.T) {
 		t.Errorf("%v, %v", entries, err)
 	}
 }
+
+// The file replaces a link on its own path. Only a step that opens the directory after the rename
+// can notice that.
+func TestDirectoryIsSyncedLast(t *testing.T) {
+	link := filepath.Join(t.TempDir(), "link")
+	if err := os.Symlink(".", link); err != nil {
+		t.Fatal(err)
+	}
+	if err := Replace(filepath.Join(link, "link", "link"), []byte("x")); err == nil {
+		t.Error("the directory was not synced, or its error was lost")
+	}
+	if b, err := os.ReadFile(link); err != nil || string(b) != "x" {
+		t.Errorf("%q, %v", b, err)
+	}
+}

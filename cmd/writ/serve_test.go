@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -231,5 +232,40 @@ func TestDivergedNodeSaysWhy(t *testing.T) {
 		if f == nil || f.Code != "diverged" || strings.Contains(f.Message, "stack") || !strings.Contains(f.Hint, "keep this directory") {
 			t.Errorf("%v: %+v", cause, f)
 		}
+	}
+}
+
+// A copy of a node's disk goes on with other changes. The node gets that log, as it would from a
+// leader whose disk was set back, and its own audit trail contradicts it.
+func TestLogThatWasSetBackIsExplained(t *testing.T) {
+	dir := t.TempDir()
+	in := func(names ...string) string { return filepath.Join(dir, filepath.Join(names...)) }
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	args := func(data string, more ...string) []string {
+		return append(more, "--data-dir", in(data), "--node-key", in("key"), "--listen", "127.0.0.1:0")
+	}
+	issue := func(data string, more ...string) {
+		node, r := startServe(t, args(data, more...)...)
+		c, err := client.New(client.Config{Addrs: []string{r.Addr}, CAFingerprint: r.CAFingerprint, TokenFile: in("root")})
+		check(err)
+		_, err = c.Issue(t.Context(), issueRequest(data))
+		c.Close()
+		check(errors.Join(err, node.Process.Signal(syscall.SIGTERM), node.Wait()))
+	}
+	issue("data", "--init", "--root-token", in("root"))
+	check(exec.Command("cp", "-a", in("data"), in("copy")).Run())
+	issue("data")
+	issue("copy")
+	check(errors.Join(os.RemoveAll(in("data", "raft")), os.Rename(in("copy", "raft"), in("data", "raft"))))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	out, err := exec.CommandContext(ctx, filepath.Join(bin(t), "writ"), args("data", "serve")...).CombinedOutput()
+	if err == nil || !bytes.Contains(out, []byte("set back to an older state: keep this directory")) {
+		t.Errorf("%v: %s", err, out)
 	}
 }

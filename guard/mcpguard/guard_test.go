@@ -238,7 +238,8 @@ func TestMethods(t *testing.T) {
 				if body, err := io.ReadAll(resp.Body); err != nil || resp.StatusCode != 200 || !strings.Contains(string(body), `"result"`) {
 					t.Errorf("%d %s, %v", resp.StatusCode, body, err)
 				}
-			} else if err := json.NewDecoder(resp.Body).Decode(&answer); err != nil || resp.StatusCode < 400 || mcpguard.CodeOf(answer.Error) != c.code {
+			} else if err := json.NewDecoder(resp.Body).Decode(&answer); err != nil || resp.StatusCode < 400 || mcpguard.CodeOf(answer.Error) != c.code ||
+				answer.Error.Code != int64(resp.StatusCode) { // outside the range that JSON-RPC and MCP reserve
 				t.Errorf("%d %+v, want %s", resp.StatusCode, answer.Error, c.code)
 			}
 		})

@@ -216,6 +216,13 @@ var forbidden = []struct {
 	{sleeps, true, "wait for the event, or use testing/synctest"},
 }
 
+// renames lists the files that may call os.Rename. Each syncs the directory, or moves a file that
+// is not needed after a power failure.
+var renames = []string{
+	"authority/atomicfile/atomicfile.go", "authority/audit/sync.go", "raftstore/internal/boltlog/compact.go", "raftstore/snapshots.go",
+	"authority/state/snapshot.go", "cmd/writ/grantserve.go", "cmd/writ/localserve.go",
+}
+
 func TestHouseRules(t *testing.T) {
 	base := root(t)
 	files := 0
@@ -235,6 +242,9 @@ func TestHouseRules(t *testing.T) {
 			return err
 		}
 		name, _ := filepath.Rel(base, path)
+		if bytes.Contains(b, []byte("os.Rename(")) && !strings.HasSuffix(name, "_test.go") && !slices.Contains(renames, filepath.ToSlash(name)) {
+			t.Errorf("%s: use package atomicfile, which syncs the directory", name)
+		}
 		if n := bytes.Count(b, []byte("\n")); n > maxLines {
 			t.Errorf("%s has %d lines, more than %d", name, n, maxLines)
 		}
