@@ -1,10 +1,16 @@
 package authority
 
 import (
+	"cmp"
+	"crypto/sha256"
 	"maps"
+	"net/http"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
 )
 
@@ -17,6 +23,7 @@ const (
 
 	recordCost = 512      // bytes of a token's record, without its texts
 	branchCost = 16 << 10 // of a revoked branch, which nodes and services keep in memory
+	leaseCost  = 128      // of a lease request: 131,072 at once, and 32 more a second
 )
 
 // allowances limits the bytes that the holders of each grant make the authority store. Only the
@@ -70,4 +77,30 @@ func (m *minting) size() int {
 func (a *Authority) mayRevokeBranch(token capability.TokenID, added int) bool {
 	o := a.machine.Origin(token)
 	return o.Grant == token || a.branches.take(o.Payer, o.Run, branchCost, 2*added*branchCost, a.cfg.Boot()) == 0
+}
+
+// mayLease counts a lease request against the grant that its token came from, or else against the
+// owner of its first budget. A run gets a quarter, and so does a branch of a token without a grant.
+// Each service counts on its own, because a service can forge requests for its audience.
+func (a *Authority) mayLease(l *state.Lease) error {
+	o := a.machine.Origin(l.Token)
+	whole, part := cmp.Or(o.Payer, append(slices.Clone(l.Owners), l.Token)[0]), o.Run
+	tail, _, _ := a.machine.Registered(l.Token)
+	if i := slices.Index(l.Chain, tail); whole != o.Payer && i >= 0 && i+1 < len(l.Chain) {
+		part = capability.TokenID(l.Chain[i+1])
+	}
+	atService := func(id capability.TokenID) capability.TokenID {
+		if id == (capability.TokenID{}) {
+			return id
+		}
+		sum := sha256.Sum256(append(id[:], state.Account(l.Lessee)...))
+		return capability.TokenID(sum[:16])
+	}
+	if wait := a.leases.take(atService(whole), atService(part), leaseCost, 0, a.cfg.Boot()); wait > 0 {
+		return &api.Error{
+			Code: capability.CodeRateLimited, Status: http.StatusTooManyRequests, RetryAfter: wait + time.Second,
+			Detail: "the token or its grant has caused too many leases; nothing was done", Hint: "use each budget for more calls",
+		}
+	}
+	return nil
 }

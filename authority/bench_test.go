@@ -68,6 +68,9 @@ func BenchmarkLease(b *testing.B) {
 	b.RunParallel(func(pb *testing.PB) {
 		req := &api.LeaseRequest{Macaroon: macaroon, Want: 8}
 		for pb.Next() {
+			a.leases.mu.Lock()
+			clear(a.leases.full) // one token stands for many
+			a.leases.mu.Unlock()
 			l, err := a.Lease(context.Background(), Call{Caller: root}, req)
 			if err != nil {
 				b.Error(err)

@@ -654,8 +654,13 @@ func (a *Authority) takeOut(ctx context.Context, c Call, id, reason string, forc
 }
 
 // Lead transfers the leadership to a voter.
-func (a *Authority) Lead(ctx context.Context, id string) (*api.NodeStatus, error) {
+func (a *Authority) Lead(ctx context.Context, c Call, id string) (*api.NodeStatus, error) {
 	if _, err := a.member(id); err != nil {
+		return nil, err
+	}
+	// A leader without space for the record must still be able to hand over.
+	_, err := a.proposer.Propose(ctx, &propose.Change{Header: header(state.KindLead, c), Body: &state.Lead{Node: id}})
+	if err != nil && !errors.Is(err, api.CodeDiskFull) {
 		return nil, err
 	}
 	if err := a.store.TransferLeadership(ctx, id); err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/internal/propose"
+	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/revocation"
 )
 
@@ -54,4 +55,32 @@ func TestRevokedDeviceGetsNothingInTheSameBatch(t *testing.T) {
 	}
 	close(free)
 	calls.Wait()
+}
+
+// The server has verified a credential. Then a key or a device that its holder added is revoked.
+func TestAddedBindingIsCheckedWhenApplied(t *testing.T) {
+	a, root := openNode(t, testConfig(t))
+	issued, err := a.Issue(t.Context(), Call{Caller: root}, &api.IssueRequest{Audience: api.AdminAudience, Subject: "op", Owner: "o", Purpose: "p"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	key := func(n byte) string {
+		return capability.HolderKey{Method: capability.HolderDPoP, Thumbprint: [32]byte{n}}.String()
+	}
+	c, device := Call{Caller: callerOf(t, a, issued.Token)}, capability.DeviceID{1}.String()
+	for _, r := range []revocation.Revocation{{Kind: revocation.Holder, Holder: key(1), Reason: "r"}, {Kind: revocation.Device, Device: device, Reason: "r"}} {
+		if _, err := a.Revoke(t.Context(), system(), &r); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for condition, want := range map[string]error{
+		"holder " + key(1): capability.CodeRevoked, "device " + device: capability.CodeRevoked, "holder " + key(1) + " " + key(2): nil,
+	} {
+		if c.Credential, err = parse(t, issued.Token).Attenuate(condition); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := a.Issue(t.Context(), c, issueRequest()); !errors.Is(err, want) {
+			t.Errorf("%s: %v", condition, err)
+		}
+	}
 }

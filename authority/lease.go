@@ -37,6 +37,9 @@ func (a *Authority) Lease(ctx context.Context, c Call, req *api.LeaseRequest) (*
 	if err != nil {
 		return nil, err
 	}
+	if err := a.mayLease(body); err != nil {
+		return nil, err
+	}
 	r, err := a.lease(ctx, c, body)
 	if err != nil {
 		return nil, err

@@ -212,3 +212,38 @@ func TestReturnAndRetry(t *testing.T) {
 	_, err = a.Return(t.Context(), Call{Caller: svc}, "nonsense", &api.ReturnRequest{})
 	wantCode(t, err, api.CodeInvalid)
 }
+
+// A branch that makes a service lease again and again is stopped. Its sibling and other services go on.
+func TestLeasesHaveARate(t *testing.T) {
+	cfg := testConfig(t)
+	cfg.Boot = func() int64 { return 1e9 }
+	a, root := openNode(t, cfg)
+	issued, err := a.Issue(t.Context(), Call{Caller: root}, issueRequest())
+	if err != nil {
+		t.Fatal(err)
+	}
+	branch := func() *api.LeaseRequest {
+		narrow, err := parse(t, issued.Token).Attenuate("max-calls 200")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return leaseRequest(narrow, 1)
+	}
+	service := func(name string) Call {
+		return Call{Caller: joined(t, a, root, &api.ServiceRequest{Name: name, Audiences: []string{"corp"}})}
+	}
+	files, greedy := service("files"), branch()
+	body, err := a.prepareLease(files, greedy)
+	for i := 1; err == nil && i < 32_768; i++ {
+		err = a.mayLease(body)
+	}
+	for i, c := range []struct {
+		by   Call
+		req  *api.LeaseRequest
+		want error
+	}{{files, greedy, nil}, {files, greedy, capability.CodeRateLimited}, {files, branch(), nil}, {service("mail"), greedy, nil}} {
+		if _, err := a.Lease(t.Context(), c.by, c.req); !errors.Is(err, c.want) {
+			t.Errorf("lease %d: %v, want %v", i, err, c.want)
+		}
+	}
+}

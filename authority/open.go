@@ -57,6 +57,8 @@ type Authority struct {
 	unseen      unseen
 	trust       atomic.Pointer[parsedTrust]
 	exchanges   allowances
+	leases      allowances
+	issuers     issuerVerifiers
 	branches    allowances // that holders revoke; apart, so that no exchange prevents a revocation
 	grants      *verify.Verifier
 	renewals    unseen // limits services' renewals in the same way
@@ -454,10 +456,6 @@ func (a *Authority) Close() error {
 // registered ones. It uses the node's own state, with the same freshness rule as every
 // verifier.
 func (a *Authority) AdminVerifier() *verify.Verifier { return a.admin }
-
-// GrantVerifier is AdminVerifier for grants. A grant can have the subject of an operator, and
-// must not use that operator's share of the rates.
-func (a *Authority) GrantVerifier() *verify.Verifier { return a.grants }
 
 // Now returns the time by which to judge credentials for this node. It is the node's clock,
 // unless that is far ahead of the last change plus the time since then.

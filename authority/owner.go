@@ -82,9 +82,14 @@ func ownBudgets(in *capability.Inspection, branches []capability.BranchID) error
 		}
 	}
 	for _, d := range in.Discharges {
-		for _, c := range d.Caveats {
-			if l, err := parseLimit(c.Condition); !c.ThirdParty && (err != nil || l.owned || l.isBudget()) {
+		for i, c := range d.Caveats {
+			switch l, err := parseLimit(c.Condition); {
+			case c.ThirdParty:
+			case err != nil || l.owned || l.isBudget():
 				return invalid("a discharge cannot have a budget, or name an owner")
+			case l.word != "":
+				// No condition of the token has the first point, and it stays the same in the next discharge.
+				d.Caveats[i].Condition += " " + in.Identifier.ID.String() + "/" + branches[0].String()
 			}
 		}
 	}

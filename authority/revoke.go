@@ -49,9 +49,9 @@ func (a *Authority) RevocationReaches(c Call, req *revocation.Revocation) (crede
 			Code: api.CodeOverloaded, Detail: "this caller has revoked too many keys and devices; nothing was done", Hint: "revoke the subjects or the audience",
 		}
 	}
-	if !made && (req.Kind == revocation.Branch || req.Kind == revocation.Subject) && !a.mayRevokeMore(c, req.Kind) {
+	if !made && (req.Kind == revocation.Branch || req.Kind == revocation.Subject || req.Kind == revocation.Audience) && !a.mayRevokeMore(c, req.Kind) {
 		return false, &api.Error{
-			Code: api.CodeOverloaded, Detail: "this caller has made too many revocations of this kind; nothing was done", Hint: "revoke the tokens or the audience",
+			Code: api.CodeOverloaded, Detail: "this caller has made too many revocations of this kind; nothing was done", Hint: "revoke the tokens by id, or use the root token",
 		}
 	}
 	known, credentials, err := a.machine.Reaches(req)
@@ -70,8 +70,8 @@ func (a *Authority) RevocationReaches(c Call, req *revocation.Revocation) (crede
 	return credentials, nil
 }
 
-// mayRevokeMore counts a revoked branch or subject, each kind on its own. An operator can make up
-// any number of both, and nodes keep each in memory for up to 30 days.
+// mayRevokeMore counts a revoked branch, subject or audience, each kind on its own. An operator can
+// make up any number of them, and nodes keep each in memory for up to 30 days.
 func (a *Authority) mayRevokeMore(c Call, kind revocation.Kind) bool {
 	return c.unlimited() || a.unseen.may(string(kind)+" "+c.Name, a.cfg.Clock())
 }

@@ -47,6 +47,10 @@ func (a *Authority) Secrets(hold state.Hold) (*api.SecretList, error) {
 	return list, nil
 }
 
+// WasPool reports whether secrets or members were ever stored under a service's name. They outlive
+// the service, and the next service of that name can change them. After an error it reports true.
+func (a *Authority) WasPool(name string) bool { return a.machine.WasPool(name) }
+
 // PoolOf returns the pool of a caller. Only a service has one.
 func (a *Authority) PoolOf(c Caller) (string, error) {
 	s, ok := a.service(c)

@@ -219,3 +219,16 @@ func TestHoldersThirdPartyCaveatIsKept(t *testing.T) {
 		t.Errorf("the token has %q", got)
 	}
 }
+
+// Verifiers count a max-rate with an owner by its text, so these tokens share one rate.
+func TestRateOfDischargeCountsOverExchanges(t *testing.T) {
+	t.Parallel()
+	r, approver := start(t), must(minter.GenerateDischargerKey(rand.Reader))
+	issued := r.issue(r.request())
+	g := must(minter.AddThirdParty(must(capability.Parse(issued.Token)), approver.Public(), "desk", minter.ThirdParty{Condition: "approved"}))
+	g = must(g.WithDischarges(must(must(approver.OpenCaveat(g.Missing()[0].CaveatID)).Discharge("max-rate 5/1h"))))
+	rate := func(text string) string { return r.info(must(r.exchange(text, "corp")).ID).Caveats[0] }
+	if one, two := rate(g.Text()), rate(narrow(g.Text(), "branch helper")); one != two || !strings.HasPrefix(one, "max-rate 5/1h "+issued.ID.String()) {
+		t.Errorf("%q and %q", one, two)
+	}
+}

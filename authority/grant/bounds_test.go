@@ -13,6 +13,7 @@ import (
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/authoritytest"
 	"github.com/writ-dev/writ/authority/client"
+	"github.com/writ-dev/writ/authority/grant"
 	"github.com/writ-dev/writ/authority/operator"
 	"github.com/writ-dev/writ/capability"
 )
@@ -80,4 +81,24 @@ func TestGrantTakesNoOperatorsRates(t *testing.T) {
 	}
 	namesake := r.client(r.Mint(t, "writ", "agent", "max-rate 10/1h").Token, nil)
 	wantErr(t, errOf(operator.New(namesake).Token(t.Context(), g.ID)), nil)
+}
+
+// An issuer gives its grant the subject of other issuers' grants, and uses up that subject's rates.
+func TestIssuerTakesNoOtherIssuersRates(t *testing.T) {
+	t.Parallel()
+	r := start(t)
+	by := func(issuer string) string {
+		return must(grant.New(t.Context(), r.client(r.Mint(t, "writ", issuer, "action issue").Token, nil), r.request())).Token
+	}
+	g := by("mallory")
+	for i, rates := 0, 32; rates > 0; i++ {
+		conditions := slices.Repeat([]string{fmt.Sprintf("max-rate 1/%dm", 1000+i)}, rates)
+		if _, err := r.exchange(narrow(g, conditions...), "corp"); err != nil {
+			wantErr(t, err, capability.CodeRateLimited)
+			rates /= 2
+		}
+	}
+	for g, want := range map[string]error{by("mallory"): capability.CodeRateLimited, by("alice"): nil, r.issue(r.request()).Token: nil} {
+		wantErr(t, errOf(r.exchange(narrow(g, "max-rate 10/1h"), "corp")), want)
+	}
 }

@@ -68,7 +68,7 @@ func setVoter(x *exchange, voter bool) (*api.NodeStatus, error) {
 }
 
 func lead(x *exchange, _ *struct{}) (*api.NodeStatus, error) {
-	return x.s.a.Lead(x.ctx(), x.r.PathValue("node"))
+	return x.s.a.Lead(x.ctx(), x.call, x.r.PathValue("node"))
 }
 
 func removeNode(x *exchange) (*struct{}, error) {

@@ -43,6 +43,7 @@ type exchange struct {
 	set     []byte // the credential's token set, with its MAC verified; nil: no credential
 	token   *capability.Token
 	grant   *capability.Inspection // the content of token, if it is a grant
+	ofGrant *verify.Verifier       // the verifier for grant
 	proof   verify.HolderProof     // the result of the proof of key possession
 	body    []byte
 	call    authority.Call // Caller is set once the credential is authorized
@@ -326,7 +327,10 @@ func (x *exchange) authenticate() error {
 		if x.route.lane != laneExchanges {
 			return errGrantElsewhere
 		}
-		x.grant, proofs = in, x.s.grantProofs
+		if x.ofGrant, proofs, err = x.s.forGrant(in.Identifier.ID); err != nil {
+			return err
+		}
+		x.grant = in
 	}
 	x.set, x.token, x.proof, x.subject = set, token, proofs.HTTP(x.r, cred.Token), in.Identifier.Subject
 	x.startSpan()
@@ -344,7 +348,7 @@ func (x *exchange) authenticate() error {
 // verifier returns the verifier for the call's credential.
 func (x *exchange) verifier() *verify.Verifier {
 	if x.grant != nil {
-		return x.s.a.GrantVerifier()
+		return x.ofGrant
 	}
 	return x.s.verifier
 }
@@ -442,14 +446,19 @@ func (x *exchange) caughtUp(verify func() error) error {
 // also verifies an authorized credential against the route's also permission, for calls
 // with that additional effect.
 func (x *exchange) also() error {
+	action, resource, _ := strings.Cut(x.route.also, " ")
+	return x.alsoFor("end credentials of operators or services", action, resource)
+}
+
+// alsoFor verifies an authorized credential against the permission that an effect of the call needs.
+func (x *exchange) alsoFor(effect, action string, resource ...string) error {
 	g := x.s.grants.Get().(*verify.Grant)
 	defer x.s.grants.Put(g)
-	action, resource, _ := strings.Cut(x.route.also, " ")
-	request := x.request([]string{resource})
+	request := x.request(resource)
 	request.Action = action
 	if err := x.verifier().DryRun(x.ctx(), g, x.set, request); err != nil {
 		r := credentialRefusal(err)
-		r.Hint = "it would end credentials of operators or services, which also takes the action " + action + " on " + resource
+		r.Hint = "it would " + effect + ", which also takes the action " + action + " on " + strings.Join(resource, "/")
 		return r
 	}
 	return nil

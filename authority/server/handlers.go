@@ -355,6 +355,11 @@ func serviceAccess(_ *exchange, r *api.ServiceRequest) (resources, error) {
 }
 
 func addService(x *exchange, r *api.ServiceRequest) (*api.ServiceResponse, error) {
+	if x.s.a.WasPool(r.Name) {
+		if err := x.alsoFor("take over a pool of gateways", "secrets", "pools", r.Name); err != nil {
+			return nil, err
+		}
+	}
 	return x.s.a.AddService(x.ctx(), x.call, r)
 }
 

@@ -191,6 +191,7 @@ func TestRevokedBranchesAndSubjectsAreBounded(t *testing.T) {
 	for _, what := range []revocation.Revocation{
 		{Kind: revocation.Branch, Token: token.ID, Branch: capability.BranchID{1}},
 		{Kind: revocation.Subject, Subject: "agent"},
+		{Kind: revocation.Audience, Audience: "corp"},
 	} {
 		var err error
 		n := 0
@@ -200,5 +201,20 @@ func TestRevokedBranchesAndSubjectsAreBounded(t *testing.T) {
 		if n <= 10_000 || !errors.Is(err, api.CodeOverloaded) {
 			t.Errorf("%s: %v after %d", what.Kind, err, n)
 		}
+	}
+}
+
+func TestPoolsNameIsNotTakenOver(t *testing.T) {
+	r := start(t, server.Limits{})
+	gateway := sure(r.Join(t.Context(), api.ServiceRequest{Name: "gw", Audiences: []string{"bank"}}))
+	r.do("POST", "/v1/pool/members", gateway, asJSON(t, api.PoolMember{Pool: "gw", Key: make([]byte, 32), Host: "h"}))
+	r.do("DELETE", "/v1/services/gw", r.RootToken, "")
+	add := func(pool string) answer {
+		operator := r.Mint(t, "writ", "op", "action services secrets", "resource services/* audiences/corp pools/"+pool).Token
+		return r.do("POST", "/v1/services", operator, `{"name":"gw","audiences":["corp"]}`)
+	}
+	r.refused(add("other"), 403, capability.CodeResourceDenied)
+	if a := add("gw"); a.status != 200 {
+		t.Errorf("%d %s", a.status, a.body)
 	}
 }

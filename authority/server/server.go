@@ -33,6 +33,7 @@ import (
 
 	"github.com/writ-dev/writ/authority"
 	"github.com/writ-dev/writ/authority/broker"
+	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/verify"
 	"github.com/writ-dev/writ/caveats/pop"
 )
@@ -120,7 +121,7 @@ type Server struct {
 	log         *slog.Logger
 	verifier    *verify.Verifier
 	proofs      *pop.Verifier
-	grantProofs *pop.Verifier // apart, because a grant can have the subject of an operator
+	grantProofs sync.Map // a *pop.Verifier for each result of Authority.GrantVerifier
 	mux         *http.ServeMux
 	broker      *broker.Broker
 	certificate atomic.Pointer[broker.Certificate] // of the public listener
@@ -170,11 +171,7 @@ func New(cfg Config) (*Server, error) {
 	// Credentials of the audience writ are sent only to nodes of this cluster, under
 	// any of their addresses. So the Host header can be trusted here.
 	var err error
-	proofs := pop.Config{UnsafeTrustHost: true, RefuseCertificates: true, MaxReplays: maxProofs, Now: cfg.Now}
-	if s.proofs, err = pop.New(proofs); err == nil {
-		s.grantProofs, err = pop.New(proofs)
-	}
-	if err != nil {
+	if s.proofs, err = s.newProofs(); err != nil {
 		return nil, fmt.Errorf("server: %w", err)
 	}
 	s.feeds, s.endFeeds = context.WithCancel(context.Background())
@@ -303,4 +300,25 @@ func (s *Server) shutDown(ctx context.Context, srv *http.Server, served <-chan e
 			}
 		}
 	}
+}
+
+func (s *Server) newProofs() (*pop.Verifier, error) {
+	return pop.New(pop.Config{UnsafeTrustHost: true, RefuseCertificates: true, MaxReplays: maxProofs, Now: s.cfg.Now})
+}
+
+// forGrant returns the verifiers of a grant and of its proofs.
+func (s *Server) forGrant(id capability.TokenID) (*verify.Verifier, *pop.Verifier, error) {
+	v, err := s.a.GrantVerifier(id)
+	if err != nil {
+		return nil, nil, err
+	}
+	proofs, ok := s.grantProofs.Load(v)
+	if !ok {
+		fresh, err := s.newProofs()
+		if err != nil {
+			return nil, nil, err
+		}
+		proofs, _ = s.grantProofs.LoadOrStore(v, fresh)
+	}
+	return v, proofs.(*pop.Verifier), nil
 }

@@ -33,7 +33,7 @@ const (
 	KindCheckHash     Kind = 13
 	KindReach         Kind = 14
 
-	// The cluster: 20 to 39.
+	// The cluster: 20 to 39, and 125 to 129.
 	KindSetMember         Kind = 20
 	KindRemoveMember      Kind = 21
 	KindAddJoinToken      Kind = 22
@@ -43,6 +43,7 @@ const (
 	KindRekeyMember       Kind = 26
 	KindRevive            Kind = 30
 	KindReseal            Kind = 31
+	KindLead              Kind = 125
 
 	// Attestation: 40 to 59.
 	KindSetPolicy    Kind = 40
@@ -118,6 +119,7 @@ var kinds = [...]kind{
 	KindAddJoinToken:      remembers((*applier).addJoinToken),
 	KindJoinMember:        returns((*applier).joinMember),
 	KindRaiseVersion:      changes((*applier).raiseVersion),
+	KindLead:              changes((*applier).lead),
 	KindRemoveCompromised: changes((*applier).removeCompromised),
 	KindRekeyMember:       returns((*applier).rekeyMember),
 	KindRevive:            changes((*applier).revive),

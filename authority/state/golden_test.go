@@ -68,6 +68,10 @@ func TestGoldenClusterCommands(t *testing.T) {
 	golden(t, file, numbered(Header{Kind: KindSetMember, Stamp: epochStart, Actor: system, Request: tokenID(epochStart, "r"), Body: Digest{4}}, len(bodies)), bodies)
 }
 
+func TestGoldenLead(t *testing.T) {
+	golden(t, "testdata/commands-lead.txt", []Header{{Kind: KindLead, Stamp: epochStart, Actor: system}}, []any{&Lead{Node: "n2"}})
+}
+
 // TestEveryKindHasAGolden: every command type has a golden command. Reading and writing it
 // gives the same bytes.
 func TestEveryKindHasAGolden(t *testing.T) {

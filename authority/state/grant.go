@@ -70,8 +70,12 @@ type Origin struct {
 	OfGrant, OfIssuer int
 	// Payer is the key of the allowance that the token uses: Grant. A person or workload can get any
 	// number of grants, so for its tokens Payer and OfGrant stand for the subject.
-	Payer capability.TokenID
+	Payer  capability.TokenID
+	Issuer IssuerID // of Grant; zero for the root token as it was issued, and for the broker
 }
+
+// IssuerID is the hash of an issuer's Account.
+type IssuerID [16]byte
 
 // Origin returns the origin of a registered token.
 func (m *Machine) Origin(id capability.TokenID) (o Origin) {
@@ -80,6 +84,9 @@ func (m *Machine) Origin(id capability.TokenID) (o Origin) {
 		if grant, run := t.origin(t.byID[id]); grant != 0 {
 			g := &t.slots[grant]
 			o = Origin{Grant: g.id, Payer: g.id, Run: t.slots[run].id, OfGrant: int(g.exchanged), OfIssuer: t.issuers[g.issuer].tokens}
+			if g.parent != 0 && !g.admitted {
+				o.Issuer = IssuerID(t.issuers[g.issuer].name)
+			}
 		}
 		if e := t.find(id); e != nil && e.admitted {
 			o.Payer, o.OfGrant = capability.TokenID(e.subject), t.admitted[e.subject]

@@ -33,7 +33,7 @@ func TestExchangesCountForTheIssuer(t *testing.T) {
 	restored := openMachine(t, nil)
 	must(0, restored.Restore(bytes.NewReader(persist(t, r.m))))
 	for _, m := range []*Machine{r.m, restored} {
-		if got := m.Origin(ids[2]); got != (Origin{ids[0], ids[1], 2, before + 3}) || m.IssuedBy("victim") != 0 {
+		if got := m.Origin(ids[2]); got != (Origin{Grant: ids[0], Payer: ids[0], Run: ids[1], OfGrant: 2, OfIssuer: before + 3}) || m.IssuedBy("victim") != 0 {
 			t.Errorf("%+v, and %d for the subject", got, m.IssuedBy("victim"))
 		}
 	}

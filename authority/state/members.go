@@ -329,6 +329,16 @@ func (a *applier) joinMember(h *Header, b *JoinMember) (*MemberRecord, error) {
 	return r, nil
 }
 
+// Lead records an operator's request to transfer the leadership. The transfer follows, and can fail.
+type Lead struct {
+	Node string `cbor:"1,keyasint"`
+}
+
+func (a *applier) lead(h *Header, b *Lead) error {
+	a.audit(h, auditRecord{Action: "lead", Subject: b.Node})
+	return nil
+}
+
 // raiseVersion stops a node that does not know the version, because its behavior would differ
 // from the others'.
 func (a *applier) raiseVersion(h *Header, b *RaiseVersion) error {

@@ -5,6 +5,9 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"os"
+	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -129,7 +132,7 @@ func isOperator(x *thing) bool { return !isPlain(x) && !isGrant(x) && !isService
 func (w *world) propose(action string, by Actor, kind Kind, body any, then func(Result)) {
 	w.entry = append(w.entry, encode(w.t, Header{Kind: kind, Stamp: w.stamp, Actor: by}, body))
 	w.results = append(w.results, func(r Result) {
-		if w.rt.Logf("%s by %v: %v: %v", action, by, body, r.Err); r.Err == nil {
+		if w.rt.Logf("%s by %s %v %v: %v", action, by.Name, by.Token, by.Needs, r.Err); r.Err == nil {
 			w.done[action]++
 		}
 		then(r)
@@ -154,6 +157,7 @@ func (w *world) create(action string, by Actor, kind Kind, body any, x *thing, n
 				return y.from != nil && y.from.thing == x.from.thing && y.NotAfter > x.ID.Millis()
 			})
 		}
+		w.rt.Logf("  makes %v %x for %s, %v %v, from %+v", x.ID, x.secret[:3], x.Subject, x.Holders, x.Devices, x.Parent)
 		x.hits = slices.DeleteFunc(slices.Clone(w.all), func(e *ending) bool { return e.Kind != revocation.Holder })
 		w.things = append(w.things, x)
 	})
@@ -259,6 +263,7 @@ func (w *world) discharge() {
 }
 
 func (w *world) end(e *ending, names func(*thing) bool) {
+	w.rt.Logf("  ends %v", e)
 	w.all = append(w.all, e)
 	for _, x := range w.things {
 		if x.secret == (Digest{}) && names(x) {
@@ -406,5 +411,19 @@ func TestLineageAgainstModel(t *testing.T) {
 	})
 	if len(done) < 24 {
 		t.Errorf("some actions never succeeded: %v", done)
+	}
+}
+
+// TestEveryKindHasALineage: the design names each command, the things that it creates, and their end.
+func TestEveryKindHasALineage(t *testing.T) {
+	page := must(os.ReadFile("../../docs/design/lineage.md"))
+	for k, row := range kinds {
+		if row.body == nil {
+			continue
+		}
+		name := fmt.Sprintf("`%s` %d", reflect.TypeOf(row.body()).Elem().Name(), k)
+		if !regexp.MustCompile(`(?m)^\|[^|\n]*` + name + `\b[^|\n]*(\| [^|\n]+){3}\|$`).Match(page) {
+			t.Errorf("docs/design/lineage.md has no row for %s: say what it creates, and whether a revocation of its author ends that", name)
+		}
 	}
 }

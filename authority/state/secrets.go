@@ -343,6 +343,15 @@ func (m *Machine) Secrets(hold Hold) (*api.SecretList, error) {
 	})
 }
 
+// WasPool reports whether a pool has ever changed. After an error it reports true.
+func (m *Machine) WasPool(pool string) (was bool) {
+	err := m.view(func(tx *bolt.Tx) error {
+		was = tx.Bucket(bucketSecrets).Get(poolKey(keyPoolVersion, pool, "")) != nil
+		return nil
+	})
+	return was || err != nil
+}
+
 // Pool returns a pool's members and sealed secrets, unless the pool still has the version known.
 func (m *Machine) Pool(pool, known string, hold Hold) (*api.Pool, error) {
 	cluster := m.Cluster()

@@ -21,6 +21,9 @@ type fault struct {
 	make func(s *sim, ctx context.Context, r *rand.Rand) (undo func() error, cut []string, err error)
 }
 
+// theNode is the caller of changes that need no credential.
+var theNode = authority.Call{Caller: authority.Caller{Name: "system"}}
+
 // everyone stands for all guards in the list of those without a quorum.
 var everyone = []string{""}
 
@@ -223,7 +226,7 @@ var faults = []fault{
 		}
 		to := rest[r.IntN(len(rest))]
 		err = leader.with(ctx, func(ctx context.Context, a *authority.Authority) error {
-			_, err := a.Lead(ctx, to.name)
+			_, err := a.Lead(ctx, theNode, to.name)
 			return err
 		})
 		s.event("transfer from %s to %s: %v", leader.name, to.name, err)
@@ -271,7 +274,7 @@ var faults = []fault{
 			return nil, nil, err
 		}
 		err = leader.with(ctx, func(ctx context.Context, a *authority.Authority) error {
-			_, err := a.Lead(ctx, n.name)
+			_, err := a.Lead(ctx, theNode, n.name)
 			return err
 		})
 		s.event("transfer from %s to %s: %v", leader.name, n.name, err)
