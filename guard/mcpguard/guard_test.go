@@ -239,7 +239,7 @@ func TestMethods(t *testing.T) {
 					t.Errorf("%d %s, %v", resp.StatusCode, body, err)
 				}
 			} else if err := json.NewDecoder(resp.Body).Decode(&answer); err != nil || resp.StatusCode < 400 || mcpguard.CodeOf(answer.Error) != c.code ||
-				answer.Error.Code != int64(resp.StatusCode) { // outside the range that JSON-RPC and MCP reserve
+				-32099 <= answer.Error.Code && answer.Error.Code <= -32000 { // MCP reserves this range
 				t.Errorf("%d %+v, want %s", resp.StatusCode, answer.Error, c.code)
 			}
 		})

@@ -220,7 +220,7 @@ var forbidden = []struct {
 // is not needed after a power failure.
 var renames = []string{
 	"authority/atomicfile/atomicfile.go", "authority/audit/sync.go", "raftstore/internal/boltlog/compact.go", "raftstore/snapshots.go",
-	"authority/state/snapshot.go", "cmd/writ/grantserve.go", "cmd/writ/localserve.go",
+	"authority/state/snapshot.go", "cmd/writ/grantserve.go", "cmd/writ/localserve.go", "authority/policy/journal.go",
 }
 
 func TestHouseRules(t *testing.T) {
