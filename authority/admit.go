@@ -107,6 +107,7 @@ func (a *Authority) prepareAdmit(req *trust.Request) (*minting, Call, error) {
 func (m *minting) actFor(id *trust.Identity, o *trust.Offer) {
 	m.identity, m.record.Agents, m.input.Agent = id, o.Agents, policy.Agent{Name: o.Agent, Owner: o.Owner}
 	id.Describe(&m.input)
+	m.input.Request.Conditions = o.Limits // a grant does not carry them
 }
 
 func (a *Authority) setAdmission(m *minting, req *trust.Request, o *trust.Offer) error {

@@ -92,6 +92,8 @@ func (a *Authority) policyInput(c Call, m *minting) (*policy.Input, error) {
 	switch g := r.AsGrant(); {
 	case g != nil:
 		in.Kind, in.Request.Audiences = policy.KindGrant, g.Audiences
+		in.Request.Conditions = append(in.Request.Conditions, m.input.Request.Conditions...)
+	case in.Kind != "":
 	case in.Origin.Flow == policy.FlowAPI || r.Audience == api.AdminAudience:
 		in.Kind = policy.KindIssue
 	default:
@@ -101,22 +103,19 @@ func (a *Authority) policyInput(c Call, m *minting) (*policy.Input, error) {
 	if in.Evidence.Holder == "" && len(r.Holders) > 0 {
 		in.Evidence.Holder = r.Holders[0]
 	}
-	if len(r.Agent) > 0 {
-		var program api.Agent
-		if err := json.Unmarshal(r.Agent, &program); err != nil {
-			return nil, err
-		}
-		in.Origin.Host, in.Origin.Executable = program.Host, program.ProcessHash
+	if err := describeProgram(&in, r); err != nil || m.kind != state.KindExchange {
+		return &in, err
 	}
-	if m.kind != state.KindExchange {
-		return &in, nil
-	}
-	// The server has verified a discharge for each third-party caveat of the grant.
+	in.Share = a.machine.Origin(c.Token).Payer.String() // an issuer can choose any subject
 	parent, err := a.machine.Token(c.Token)
-	if err != nil || parent == nil || len(parent.Holders) == 0 {
+	if err != nil || parent == nil {
 		return &in, err
 	}
 	shown, err := thirdPartiesOf(parent.AsGrant())
+	// The server has verified each discharge that came with the grant. A refresh brings none.
+	if len(shown) > 0 && len(c.Credential.Missing()) > 0 {
+		return nil, &api.Error{Code: api.CodePolicyDenied, Detail: "the grant needs an attestation, which this client cannot show", Hint: "use writ login and writ run"}
+	}
 	for _, tp := range shown {
 		if name, ok := strings.CutPrefix(tp.Condition, "attested "); ok && tp.Discharger == OwnDischarger {
 			in.Evidence.Attested = append(in.Evidence.Attested, name)
@@ -135,7 +134,11 @@ func thirdPartiesOf(g *state.GrantRecord) (all []api.ThirdPartyRequest, err erro
 // narrow adds the limits of a decision to a token or a grant.
 func (a *Authority) narrow(m *minting, in *policy.Input, d *policy.Decision) error {
 	m.ttl = d.Shorten(m.ttl)
-	conditions := conditionsFor(&in.Request, d.Conditions)
+	conditions, err := a.notInherited(m, d.Conditions)
+	if err != nil {
+		return err
+	}
+	conditions = conditionsFor(&in.Request, conditions)
 	for _, r := range d.Require {
 		if r == policy.RequireHolder {
 			if len(m.record.Holders) == 0 {
@@ -145,11 +148,25 @@ func (a *Authority) narrow(m *minting, in *policy.Input, d *policy.Decision) err
 			return err
 		}
 	}
-	if len(conditions) == 0 {
-		return nil
+	if len(only(conditions, "agent")) > 0 {
+		return errors.New("only the authority writes an agent condition")
 	}
-	m.endBy(conditions)
-	return addConditions(m, nil, conditions)
+	return a.addLimits(m, conditions)
+}
+
+// notInherited leaves out the conditions that the policy has put into the top grant of an
+// exchange. The result inherits them, and has room for only a few budgets.
+func (a *Authority) notInherited(m *minting, conditions []string) ([]string, error) {
+	if m.kind != state.KindExchange || len(conditions) == 0 {
+		return conditions, nil
+	}
+	top, err := a.machine.Token(a.machine.Origin(m.record.Parent.Token).Grant)
+	if err != nil || top == nil || len(top.Decision) == 0 {
+		return conditions, err
+	}
+	var v policy.Verdict
+	err = json.Unmarshal(top.Decision, &v)
+	return slices.DeleteFunc(slices.Clone(conditions), func(c string) bool { return slices.Contains(v.Conditions, c) }), err
 }
 
 // conditionsFor puts a policy's conditions into the form for a request. In a grant, a plain
@@ -209,14 +226,8 @@ func (a *Authority) judgeDischarge(ctx context.Context, token capability.TokenID
 		return nil, serviceError(err)
 	}
 	if r != nil { // a holder's own caveat can name any token
-		info, err := a.tokenInfo(r)
-		if err != nil {
+		if err := a.describeToken(in, r); err != nil {
 			return nil, serviceError(err)
-		}
-		in.Request.Audience, in.Request.Subject, in.Share = r.Audience, r.Subject, r.Subject
-		in.Request.Conditions = append(except(info.Caveats, "third-party"), conditions...)
-		if info.Grant != nil {
-			in.Request.Audiences = info.Grant.Audiences
 		}
 	}
 	in.Request.Actions = policy.Actions(in.Request.Conditions, in.Request.Audiences)
@@ -227,12 +238,63 @@ func (a *Authority) judgeDischarge(ctx context.Context, token capability.TokenID
 			}
 		}
 		for _, r := range d.Require {
-			if r != condition && r != policy.RequireHolder && !slices.Contains(in.Request.Require, r) {
+			if r != condition && r != policy.RequireHolder {
 				return fmt.Errorf("a discharge cannot demand %q", r)
 			}
 		}
 		return nil
 	})
+}
+
+// describeToken adds a registered token to an input, with its person, workload and agent.
+func (a *Authority) describeToken(in *policy.Input, r *state.TokenRecord) error {
+	info, err := a.tokenInfo(r)
+	if err != nil {
+		return err
+	}
+	in.Caller, in.Request.Audience, in.Request.Subject = r.Subject, r.Audience, r.Subject
+	in.Request.Conditions = append(except(info.Caveats, "third-party"), in.Request.Conditions...)
+	in.Evidence.Holder = cmp.Or(in.Evidence.Holder, cmp.Or(r.Holders...))
+	if info.Grant != nil {
+		in.Request.Audiences = info.Grant.Audiences
+	}
+	if in.Agent.Name = cmp.Or(r.Agents...); in.Agent.Name != "" {
+		if agent, _ := a.Agent(in.Agent.Name); agent != nil { // a client is not registered
+			in.Agent.Owner = agent.Owner
+		}
+	}
+	id, err := a.identityOf(r)
+	if id != nil {
+		id.Describe(in)
+	}
+	return err
+}
+
+// nextLogin returns the request with which the caller would sign in again now. It returns nil if
+// the caller did not sign in.
+func (a *Authority) nextLogin(c Call) (*policy.Input, error) {
+	r, err := a.machine.Token(c.Token)
+	if err == nil && r != nil {
+		r, err = a.machine.Token(r.Admitted())
+	}
+	if err != nil || r == nil {
+		return nil, err
+	}
+	in := &policy.Input{Kind: policy.KindIssue, Now: a.now() / 1000, Origin: policy.Origin{Flow: r.AsAdmission().Flow, Address: r.Address}}
+	err = cmp.Or(a.describeToken(in, r), describeProgram(in, r))
+	in.Person.AuthTime = in.Now
+	in.Request.TTLSeconds, in.Request.Actions = (r.NotAfter-r.ID.Millis())/1000, policy.Actions(in.Request.Conditions, nil)
+	return in, err
+}
+
+func describeProgram(in *policy.Input, r *state.TokenRecord) error {
+	if len(r.Agent) == 0 {
+		return nil
+	}
+	var program api.Agent
+	err := json.Unmarshal(r.Agent, &program)
+	in.Origin.Host, in.Origin.Executable = program.Host, program.ProcessHash
+	return err
 }
 
 // PushPolicy tests a policy, and stores it as the next version. The policy does not judge this.
@@ -241,7 +303,11 @@ func (a *Authority) PushPolicy(ctx context.Context, c Call, req *api.PushPolicyR
 		return nil, invalid("give either files or built_in")
 	}
 	if !req.BuiltIn {
-		if err := a.policy.Vet(ctx, req.Files, nil); err != nil {
+		login, err := a.nextLogin(c)
+		if err == nil {
+			err = a.policy.Vet(ctx, req.Files, login)
+		}
+		if err != nil {
 			return nil, serviceError(err)
 		}
 	}

@@ -41,7 +41,7 @@ func BuiltIn(in *Input, lax bool) Decision {
 	case consented:
 	case flow == FlowAPI && in.Person.Subject != "" && in.Agent.Name == "":
 	case slices.ContainsFunc(r.Require, func(c string) bool { return strings.HasPrefix(c, "attested ") || strings.HasPrefix(c, "approved ") }):
-	case slices.Contains([]string{FlowExchange, FlowRefresh, FlowDerive}, flow):
+	case in.narrows():
 	case flow == FlowAPI && in.Kind == KindIssue && r.Audience == api.AdminAudience:
 	default:
 		return Decision{Reason: "More than reading needs attestation, a workload identity or a person's approval. Ask for the action read only, or sign in."}

@@ -115,6 +115,8 @@ func (d *Decision) Refusal(in *Input) *api.Error {
 		e.Code, e.Detail, e.Err = api.CodeSignIn, d.SignIn.Error(), d.SignIn
 	case in.Evidence.Holder == "" && slices.ContainsFunc(d.Require, func(r string) bool { return !isApproval(r) }):
 		e.Detail = "the policy demands a client that proves a key"
+	case d.lateAttestation(in) != "":
+		e.Detail = "the policy demands a grant with the caveat " + d.lateAttestation(in) + ", so sign in again or ask for a new grant"
 	default:
 		return nil
 	}
@@ -122,6 +124,17 @@ func (d *Decision) Refusal(in *Input) *api.Error {
 		e.Detail += ": " + d.Reason
 	}
 	return e
+}
+
+// lateAttestation returns a demand for an attestation that the parent of the result has not met.
+// A caveat would not help, because the holder has already chosen a key outside its TPM.
+func (d *Decision) lateAttestation(in *Input) string {
+	for _, r := range d.Require {
+		if name, ok := strings.CutPrefix(r, "attested "); ok && in.narrows() && !slices.Contains(in.Evidence.Attested, name) {
+			return r
+		}
+	}
+	return ""
 }
 
 // Verdict is a decision as commands, token records and the audit log have it.
@@ -132,7 +145,7 @@ type Verdict struct {
 }
 
 // ID returns the short name of the decision, for writ policy explain.
-func (v *Verdict) ID() string { return v.Hash[:min(len(v.Hash), 12)] }
+func (v *Verdict) ID() string { return fmt.Sprintf("v%d-%.12s", v.Version, v.Hash) }
 
 // Record returns the verdict as JSON.
 func (v *Verdict) Record() []byte {

@@ -100,6 +100,11 @@ type Evidence struct {
 	Approved []string `json:"approved"` // names of groups of approvers
 }
 
+// narrows reports whether the result is a part of a grant or a token that exists.
+func (in *Input) narrows() bool {
+	return slices.Contains([]string{FlowExchange, FlowRefresh, FlowDerive}, in.Origin.Flow)
+}
+
 // JSON returns the input as the policy reads it. An unknown value is empty, never missing or null.
 func (in Input) JSON() ([]byte, error) {
 	for _, list := range []*[]string{

@@ -178,7 +178,7 @@ the program writ-policy.`,
 					p.line("  was  %s", c.Was)
 					p.line("  now  %s", c.Now)
 				}
-				p.line("%d of %d requests would be decided differently", changed, tried)
+				p.line("%d of %d requests would be decided differently, or fail", changed, tried)
 			})
 			if err == nil && failures > 0 {
 				return &failure{Code: "policy_failed", Message: "the policy gives no valid answer for some requests", Hint: "writ policy explain ID --with " + args[0]}
@@ -214,12 +214,12 @@ the rules that applied and the expressions that were false.`,
 			if len(args) == 0 {
 				return a.listDecisions(cmd, past[max(0, len(past)-20):])
 			}
-			hash, err := a.decisionHash(cmd.Context(), &conn, args[0])
+			id, err := a.decisionID(cmd.Context(), &conn, args[0])
 			if err != nil {
 				return err
 			}
 			for _, d := range slices.Backward(past) {
-				if hash != "" && strings.HasPrefix(d.Hash, hash) {
+				if d.ID() == id {
 					return a.explainDecision(cmd, &conn, &d, with)
 				}
 			}
@@ -234,8 +234,8 @@ the rules that applied and the expressions that were false.`,
 	return cmd
 }
 
-// decisionHash returns the hash of a token's decision. It returns any other id as it is.
-func (a *app) decisionHash(ctx context.Context, conn *connection, id string) (string, error) {
+// decisionID returns the id of a token's decision. It returns any other id as it is.
+func (a *app) decisionID(ctx context.Context, conn *connection, id string) (string, error) {
 	token, err := capability.ParseTokenID(id)
 	if err != nil {
 		return id, nil
@@ -257,9 +257,9 @@ func (a *app) listDecisions(cmd *cobra.Command, past []pastDecision) error {
 		var rows [][]string
 		for _, d := range past {
 			at := time.Unix(d.in.Now, 0).UTC().Format(time.RFC3339)
-			rows = append(rows, []string{d.ID(), at, strconv.FormatUint(d.Version, 10), d.request(), d.outcome(&d.Decision, d.Failure)})
+			rows = append(rows, []string{d.ID(), at, d.request(), d.outcome(&d.Decision, d.Failure)})
 		}
-		p.table([]string{"ID", "TIME", "VERSION", "REQUEST", "OUTCOME"}, rows)
+		p.table([]string{"ID", "TIME", "REQUEST", "OUTCOME"}, rows)
 	})
 }
 

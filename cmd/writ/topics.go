@@ -167,6 +167,9 @@ Credentials for other people come from the root token. Any other issues some in 
 (alice, alice:laptop), with all of its conditions and keys, and they die with it. The actions seal
 and keys give away keys: seal on nodes adds a node, which holds all of them.
 
+The policy limits tokens further. By default, a credential that no signed-in person is behind
+gets tokens for reading only: writ policy show.
+
 Below is each action, the resources that it can be about, and what it does there. A word in
 capitals stands for one segment.
 `)
