@@ -28,7 +28,7 @@ const (
 
 // Config configures a node. Dir, NodeID and KeyFile are required.
 type Config struct {
-	// Dir holds all files but the key file: raft/, audit/ and state.db. Created with mode 0700.
+	// Dir holds all files but the key file: raft/, audit/, uses/ and state.db. Created with mode 0700.
 	Dir string
 
 	// NodeID is the permanent name of this node: 1 to state.MaxNodeID bytes of visible ASCII.
@@ -59,6 +59,11 @@ type Config struct {
 	// RotateEvery is how long a master key mints tokens. 0: DefaultRotateEvery; negative: keys
 	// rotate only on demand.
 	RotateEvery time.Duration
+
+	// KeepUses is how long the node stores reported calls, from 1 hour to 400 days, and MaxUsesBytes
+	// bounds their files. 0: 30 days, and 10 GiB.
+	KeepUses     time.Duration
+	MaxUsesBytes int64
 
 	// Peers configures the connections to other nodes. Nil: the node is alone.
 	Peers *PeerConfig

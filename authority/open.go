@@ -24,6 +24,7 @@ import (
 	"github.com/writ-dev/writ/authority/policy"
 	"github.com/writ-dev/writ/authority/seal"
 	"github.com/writ-dev/writ/authority/state"
+	"github.com/writ-dev/writ/authority/uses"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/verify"
 	"github.com/writ-dev/writ/caveats"
@@ -41,6 +42,7 @@ type Authority struct {
 	machine  *state.Machine
 	store    *raftstore.Store
 	trail    *audit.Trail
+	uses     *uses.Keeper
 	keys     *keyring.Keyring
 	checker  *caveats.Checker
 	proposer *propose.Proposer
@@ -120,6 +122,10 @@ func (cfg Config) withDefaults() (Config, error) {
 	switch {
 	case cfg.Bound < minBound:
 		return wrong("Bound: at least %v", minBound)
+	case cfg.KeepUses != 0 && cfg.KeepUses < time.Hour, cfg.KeepUses > state.MaxKeepUses:
+		return wrong("KeepUses: 1 hour to 400 days")
+	case cfg.MaxUsesBytes != 0 && cfg.MaxUsesBytes < 1<<20:
+		return wrong("MaxUsesBytes: at least 1 MiB")
 	}
 	for _, d := range cfg.Dischargers {
 		if !capability.ValidName(d.Name, 64) {
@@ -400,6 +406,9 @@ func (a *Authority) start(ctx context.Context) error {
 	}
 	running, cancel := context.WithCancel(context.Background())
 	a.stop = cancel
+	if err := a.startUses(running); err != nil {
+		return err
+	}
 	a.work.Go(func() { a.fresh.Run(running) })
 	a.work.Go(func() { a.drive(running) })
 	if a.cfg.Faults == nil { // in a simulation, time stands still while a real socket waits

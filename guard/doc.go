@@ -75,6 +75,11 @@
 // at once, then one each 100 ms. These records fulfil log caveats, so a checker behind
 // the guard may be given caveats.Honor(caveats.LogLevels()...).
 //
+// # Use reports
+//
+// With the verifier of a replica, the guard reports accepted and refused calls to the
+// authority. No call waits for that. See docs/activity.md.
+//
 // # Long calls
 //
 // The guard checks the token before the handler runs, and again each second while it

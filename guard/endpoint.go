@@ -68,6 +68,7 @@ type call struct {
 	gate     gate
 	subject  string // set once the caller is known to be allowed some call
 	held     int64  // bytes reserved for the body
+	origin   origin
 	writer   http.ResponseWriter
 	routed   *routed.Call // nil unless the gateway has routed the call
 }
@@ -81,7 +82,7 @@ func (e *endpoint) serve(c *call, r *http.Request, next http.Handler) {
 		r = r.WithContext(e.settings.CallersTrace(r.Context(), r.Header.Get))
 	}
 	w, req := c.writer, &c.request
-	req.Resource = c.segments[:0]
+	req.Resource, c.origin = c.segments[:0], originOf(e.verifier, e.pattern, e.route.ReportArguments)
 	cred, err := verify.ReadCredential(r.Header["Authorization"], r.Header[verify.DischargesHeader])
 	switch {
 	case err != nil:
@@ -91,7 +92,7 @@ func (e *endpoint) serve(c *call, r *http.Request, next http.Handler) {
 		err = badRequest("two Content-Type headers")
 	}
 	if err != nil {
-		e.refuse(w, r, err, req, cred)
+		e.refuse(c, r, err, cred)
 		return
 	}
 	if hasBody(r) {
@@ -103,12 +104,17 @@ func (e *endpoint) serve(c *call, r *http.Request, next http.Handler) {
 		}
 	}()
 	if err := e.describe(c, r, cred); err != nil {
-		e.refuse(w, r, err, req, cred)
+		e.refuse(c, r, err, cred)
 		return
 	}
 	if err := e.settings.allow(r.Context(), e.verifier, &c.grant, cred, req, e.pattern); err != nil {
-		e.refuse(w, r, err, req, cred)
+		e.refuse(c, r, err, cred)
 		return
+	}
+	if to := c.routed; to != nil && to.Outcome != nil && c.origin.reports(req) && to.Outcome.Await(r) {
+		defer c.reportOutcome()
+	} else {
+		c.origin.accepted(&c.grant, req, req.Now)
 	}
 	// The handler gets the Grant, not the credential, so it cannot leak the credential
 	// when it logs or proxies the request.
@@ -137,7 +143,8 @@ const defaultRecheck = time.Second
 
 // refuse answers with a refusal. With Explain, a caller that may make some call also learns
 // the reason.
-func (e *endpoint) refuse(w http.ResponseWriter, r *http.Request, err error, req *verify.Request, cred verify.Credential) {
+func (e *endpoint) refuse(c *call, r *http.Request, err error, cred verify.Credential) {
+	w, req := c.writer, &c.request
 	var l *lesson
 	if e.settings.http.explain {
 		if _, unknown := e.settings.knows(r.Context(), e.verifier, cred, *req); unknown == nil {
@@ -147,7 +154,7 @@ func (e *endpoint) refuse(w http.ResponseWriter, r *http.Request, err error, req
 			}
 		}
 	}
-	e.settings.refuse(w, r, err, req, e.pattern, l)
+	e.settings.refuse(w, r, err, req, c.origin, e.pattern, l)
 }
 
 func withoutCredential(h http.Header) {
@@ -211,6 +218,7 @@ func (e *endpoint) readCall(c *call, r *http.Request, cred verify.Credential) er
 		return shape(err)
 	}
 	means, err := e.route.Call(r, body)
+	c.origin.route = cmp.Or(means.Name, e.pattern)
 	if err != nil {
 		return shape(err)
 	}

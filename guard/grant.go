@@ -25,6 +25,7 @@ type Grant struct {
 	verifier   Verifier
 	identifier capability.Identifier
 	branch     capability.BranchID
+	holder     bool // the token is bound to a key
 	logLevel   string
 	credential verify.Credential
 	request    *verify.Request

@@ -150,7 +150,7 @@ func (h *router) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if err := checkTarget(r); err != nil {
-		h.settings.refuse(w, r, err, nil, "", nil)
+		h.settings.refuse(w, r, err, nil, originOf(h.settings.verifier, "", nil), "", nil)
 		return
 	}
 	withoutOverrides(r.Header)

@@ -61,20 +61,31 @@ func NewJudge(v Verifier, opts ...Option) (adapter.Judge[Grant], error) {
 // req.Now and req.Service. where names the route or the method, for the log. The error
 // is a *adapter.Denial. The Grant keeps req: do not reuse it.
 func (j *judge) Allow(ctx context.Context, cred verify.Credential, req *verify.Request, where string) (*Grant, error) {
-	g := new(Grant)
+	g, o := new(Grant), originOf(j.verifier, where, nil)
 	if err := j.allow(ctx, j.verifier, g, cred, req, where); err != nil {
+		if d, ok := errors.AsType[*adapter.Denial](err); ok {
+			j.reportRefusal(ctx, o, string(d.Code), d.Reference, err, cred, req)
+		}
 		return nil, err
 	}
+	o.accepted(g, req, req.Now)
 	return g, nil
 }
 
 // AllowNext is Grant.RecheckFor for a further message that a stream's handler will get. It also
-// logs the request if the token has a log caveat. Errors: those of RecheckFor.
+// logs the request if the token has a log caveat. The error is a *adapter.Denial.
 func (j *judge) AllowNext(ctx context.Context, g *Grant, req verify.Request, where string) error {
-	if err := g.RecheckFor(ctx, req); err != nil || g.logLevel == "" {
-		return err
+	o, err := originOf(j.verifier, where, nil), g.RecheckFor(ctx, req)
+	if err == nil && g.logLevel != "" {
+		err = j.record(ctx, g, &req, where)
 	}
-	return j.record(ctx, g, &req, where)
+	if err != nil {
+		d := j.deny(ctx, err, &req, where)
+		j.reportRefusal(ctx, o, string(d.Code), d.Reference, err, g.credential, &req)
+		return d
+	}
+	o.accepted(g, &req, j.now())
+	return nil
 }
 
 // allow is Allow with another verifier, and fills a Grant that the caller allocated.
@@ -100,33 +111,39 @@ func (j *judge) knows(ctx context.Context, v Verifier, cred verify.Credential, r
 
 // dryRun returns the subject of a token that allows the request. It spends no budget.
 func (j *judge) dryRun(ctx context.Context, v Verifier, cred verify.Credential, req verify.Request) (subject string, err error) {
+	known := pool.Get().(*verify.Grant)
+	defer pool.Put(known)
+	if err := j.dryRunInto(ctx, v, known, cred, req); err != nil {
+		return "", err
+	}
+	return known.Subject(), nil
+}
+
+func (j *judge) dryRunInto(ctx context.Context, v Verifier, g *verify.Grant, cred verify.Credential, req verify.Request) error {
 	if cred.Token == "" {
-		return "", ErrNoCredential
+		return ErrNoCredential
 	}
 	whole, err := cred.Whole()
 	if err != nil {
-		return "", err
+		return err
 	}
 	req.Now, req.Service = j.now(), j.service
-	known := pool.Get().(*verify.Grant)
-	defer pool.Put(known)
-	err = v.DryRun(ctx, known, whole.Bytes(), withFacts(&req))
-	return known.Subject(), err
+	return v.DryRun(ctx, g, whole.Bytes(), withFacts(&req))
 }
 
 func (j *judge) decide(ctx context.Context, v Verifier, g *Grant, cred verify.Credential, req *verify.Request, where string) error {
 	if cred.Token == "" {
-		return j.Deny(ctx, ErrNoCredential, req, where)
+		return j.deny(ctx, ErrNoCredential, req, where)
 	}
 	req.Now, req.Service = j.now(), j.service
 	verified := pool.Get().(*verify.Grant)
 	if err := v.VerifyText(ctx, verified, cred.Token, withFacts(req), cred.Discharges...); err != nil {
 		pool.Put(verified)
-		return j.Deny(ctx, err, req, where)
+		return j.deny(ctx, err, req, where)
 	}
 	g.judge, g.verifier, g.credential, g.request = j, v, cred, req
 	g.identifier, g.branch, g.verified = verified.Identifier(), verified.Branch(), verified
-	g.logLevel = verified.LogLevel()
+	g.logLevel, g.holder = verified.LogLevel(), verified.Holder()
 	err := j.record(ctx, g, req, where)
 	for _, c := range g.each {
 		if err == nil && g.logLevel != "" {
@@ -135,7 +152,7 @@ func (j *judge) decide(ctx context.Context, v Verifier, g *Grant, cred verify.Cr
 	}
 	if err != nil {
 		g.release()
-		return j.Deny(ctx, err, req, where)
+		return j.deny(ctx, err, req, where)
 	}
 	return nil
 }
@@ -203,9 +220,16 @@ func appendCall(attrs []slog.Attr, req *verify.Request, where string) []slog.Att
 	return attrs
 }
 
-// Deny logs err and returns it as a Denial. The adapters use it for their own refusals.
+// Deny logs and reports err, and returns it as a Denial. The adapters use it for their own refusals.
 // req may be nil.
 func (j *judge) Deny(ctx context.Context, err error, req *verify.Request, where string) *adapter.Denial {
+	d := j.deny(ctx, err, req, where)
+	j.reportRefusal(ctx, originOf(j.verifier, where, nil), string(d.Code), d.Reference, err, verify.Credential{}, req)
+	return d
+}
+
+// deny is Deny without the use report.
+func (j *judge) deny(ctx context.Context, err error, req *verify.Request, where string) *adapter.Denial {
 	d := &adapter.Denial{Reference: j.reference(), Cause: err}
 	level := slog.LevelInfo
 	if !errors.Is(err, ErrNoCredential) {
@@ -218,7 +242,9 @@ func (j *judge) Deny(ctx context.Context, err error, req *verify.Request, where 
 // BadRequest logs a malformed or ambiguous call, and returns the reference. The
 // adapters use it. req may be nil.
 func (j *judge) BadRequest(ctx context.Context, err error, req *verify.Request, where string) (reference string) {
-	return j.badShape(ctx, "bad_request", err, req, where)
+	reference = j.badShape(ctx, "bad_request", err, req, where)
+	j.reportRefusal(ctx, originOf(j.verifier, where, nil), "bad_request", reference, err, verify.Credential{}, req)
+	return reference
 }
 
 func (j *judge) badShape(ctx context.Context, code string, err error, req *verify.Request, where string) string {

@@ -67,16 +67,20 @@ func shape(err error) error {
 
 // refuse answers with the parts of err that a stranger may see. It logs err, unless err
 // is a Denial, which was logged before. l may be nil.
-func (s *settings) refuse(w http.ResponseWriter, r *http.Request, err error, req *verify.Request, where string, l *lesson) {
+func (s *settings) refuse(w http.ResponseWriter, r *http.Request, err error, req *verify.Request, o origin, where string, l *lesson) {
 	var p problem
 	if e, ok := errors.AsType[*shapeError](err); ok {
 		p = problem{status: e.status, code: e.code, reference: s.badShape(r.Context(), e.code, err, req, where)}
 	} else {
 		d, ok := errors.AsType[*adapter.Denial](err)
 		if !ok {
-			d = s.Deny(r.Context(), err, req, where)
+			d = s.deny(r.Context(), err, req, where)
 		}
 		p = problem{status: d.Code.Status(), code: string(d.Code), reference: d.Reference, retry: d.RetryAfter()}
+	}
+	if o.table != nil {
+		cred, _ := verify.ReadCredential(r.Header["Authorization"], r.Header[verify.DischargesHeader])
+		s.reportRefusal(r.Context(), o, p.code, p.reference, err, cred, req)
 	}
 	// This challenge goes first, because OAuth clients read only the first one.
 	if c := s.challenge(p, req); c != "" {

@@ -61,6 +61,9 @@ type Route struct {
 	// resource in the body.
 	Call func(r *http.Request, body []byte) (Call, error)
 
+	// ReportArguments names the arguments that use reports contain. Do not name secrets.
+	ReportArguments []string
+
 	// Context returns facts for context caveats. If it fails, the call is refused as
 	// unavailable.
 	Context func(*http.Request) (capability.Fields, error)
@@ -96,6 +99,8 @@ type Call struct {
 	Action    string
 	Resource  []string
 	Arguments capability.Fields
+	// Name stands for the route in use reports, such as the name of a tool. Optional.
+	Name string
 	// Also lists more that the token must allow, such as the second path of a move. Only
 	// Action, Resource and Arguments count. The request is still one call of a budget.
 	Also []Call

@@ -19,7 +19,7 @@ import (
 // Defaults and limits of a Transport.
 const (
 	DefaultMaxCall = 2 << 20 // bytes of a request or an answer
-	MaxCalls       = 256     // calls of one peer in progress; more return ErrBusy
+	MaxCalls       = 288     // calls of one peer in progress; more return ErrBusy
 
 	maxPeerConns  = 64 // accepted connections from one peer
 	maxHandshakes = 64 // connections whose peers have not proved a key yet

@@ -7,8 +7,8 @@ import (
 	"github.com/writ-dev/writ/capability"
 )
 
-// Use is one call, or several equal calls, as a service reported them. All its texts are
-// printable ASCII, but callers chose some of them: escape them for HTML and for a shell.
+// Use is one call, or several equal calls, as a service reported them. Its texts, except
+// Owner, are printable ASCII. Callers chose some of them: escape them for HTML and for a shell.
 type Use struct {
 	// ID is the same on every node, and when a batch is repeated.
 	ID         string    `json:"id"`

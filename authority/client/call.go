@@ -21,6 +21,7 @@ import (
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/revocation"
 	"github.com/writ-dev/writ/caveats/attest"
+	"github.com/writ-dev/writ/internal/report"
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/propagation"
 )
@@ -99,6 +100,9 @@ func (c *Client) downloadFrom(ctx context.Context, k Call, base string, w io.Wri
 
 // raw makes a call and returns the response body.
 func (c *Client) raw(ctx context.Context, k Call) (data []byte, err error) {
+	if batch, ok := k.Body.(report.Encoded); ok {
+		return nil, c.report(ctx, k, batch)
+	}
 	ctx, span := c.spans.Start(ctx, spanName(k), trace.WithSpanKind(trace.SpanKindClient))
 	defer func() { endSpan(span, err) }()
 	var body []byte
@@ -116,6 +120,23 @@ func (c *Client) raw(ctx context.Context, k Call) (data []byte, err error) {
 		}
 	}
 	return c.newTries(k, id, body).run(ctx, span)
+}
+
+// report offers a batch of uses to one node after the other. Reports are not urgent, so it asks no
+// two nodes at once, and their duration does not count for patience.
+func (c *Client) report(ctx context.Context, k Call, batch []byte) (err error) {
+	first := int(c.reports.Load())
+	for i := range c.bases {
+		node := (first + i) % len(c.bases)
+		if _, err = c.attempt(ctx, k, c.bases[node], "", batch); err == nil {
+			c.reports.Store(uint32(node))
+			return nil
+		}
+		if _, again := retryIn(err, 0); !again {
+			break
+		}
+	}
+	return err
 }
 
 type requestIDKey struct{}
@@ -467,7 +488,12 @@ func (c *Client) attempt(ctx context.Context, k Call, base, id string, body []by
 	if err != nil {
 		return nil, &fatalError{err}
 	}
-	resp, err := c.lanes[laneCalls].Do(req)
+	lane := laneCalls
+	if _, ok := k.Body.(report.Encoded); ok {
+		lane = laneUses
+		req.Header.Set("Content-Type", report.MediaType)
+	}
+	resp, err := c.lanes[lane].Do(req)
 	if err != nil {
 		return nil, networkError(base, err)
 	}

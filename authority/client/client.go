@@ -132,12 +132,13 @@ type Config struct {
 
 // Client calls the authority. It is safe for concurrent use.
 type Client struct {
-	cfg   Config
-	bases []string // "https://host:port"
-	lanes [lanes]*http.Client
-	log   *slog.Logger
-	spans trace.Tracer
-	first atomic.Uint32 // index in bases of the node that answered last
+	cfg     Config
+	bases   []string // "https://host:port"
+	lanes   [lanes]*http.Client
+	log     *slog.Logger
+	spans   trace.Tracer
+	first   atomic.Uint32 // index in bases of the node that answered last
+	reports atomic.Uint32 // the same for use reports
 
 	superseded *atomic.Bool // shared like lanes
 
@@ -154,6 +155,7 @@ const (
 	laneCalls = iota
 	laneFeed
 	laneWarm
+	laneUses
 	lanes
 )
 

@@ -30,6 +30,7 @@ func (r *Replica) ServeMetrics(w http.ResponseWriter, _ *http.Request) {
 		{"keys", s.Keys},
 		{"revocations", s.Revocations},
 		{"streams", s.Streams},
+		{"uses_dropped", r.uses.Dropped()},
 	} {
 		fmt.Fprintf(w, "# TYPE writ_replica_%s gauge\nwrit_replica_%[1]s %v\n", g.name, g.value)
 	}

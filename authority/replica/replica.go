@@ -51,6 +51,7 @@ import (
 	"github.com/writ-dev/writ/capability/verify"
 	"github.com/writ-dev/writ/caveats"
 	"github.com/writ-dev/writ/internal/host"
+	"github.com/writ-dev/writ/internal/report"
 )
 
 // minBound is the shortest allowed bound. A replica sends four pings per bound.
@@ -162,6 +163,7 @@ type Replica struct {
 	waiting     atomic.Int64  // callers waiting for such a call
 	answers     atomic.Pointer[answers]
 	leases      *blocks
+	uses        *report.Table
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -186,6 +188,7 @@ func Open(ctx context.Context, cfg Config) (*Replica, error) {
 		cfg: cfg, client: upstream.New(cfg.Client), log: cfg.Logger, clock: cfg.Clock, now: cfg.Now,
 		refetch: make(chan struct{}, 1),
 		points:  make(chan string, 1),
+		uses:    report.NewTable(),
 		asking:  make(chan struct{}, maxAsking),
 	}
 	r.consistency = r.client.Consistency
@@ -218,6 +221,7 @@ func Open(ctx context.Context, cfg Config) (*Replica, error) {
 		r.start(r.runKeys)
 	}
 	r.start(r.runRenewal)
+	r.start(r.runReports)
 	if err := r.synced(ctx); err != nil {
 		r.Close()
 		return nil, err
@@ -333,8 +337,8 @@ func foreign(err error) bool {
 // closeGrace limits how long Close waits to return leases.
 const closeGrace = 5 * time.Second
 
-// Close returns leases, ends the streams and removes the keys. The replica then refuses
-// all tokens. Calling Close again has no effect.
+// Close returns leases, reports the last calls, ends the streams and removes the keys. The
+// replica then refuses all tokens. Calling Close again has no effect.
 func (r *Replica) Close() error {
 	if r.closed.Swap(true) {
 		return nil

@@ -21,11 +21,15 @@ const (
 	laneIssues
 	laneExchanges
 	laneAttest
+	laneUses
 	laneStrangers
 	lanePublic // only for forwarding
 	laneFree   // no limit: probes, metrics, feeds
 	lanesCount
 )
+
+// reportsAtATime is the number of use reports that a node works on concurrently.
+const reportsAtATime = 32
 
 type lanes [lanesCount]*room
 
@@ -36,6 +40,7 @@ func newLanes(l *Limits) lanes {
 		laneLeases:      newRoom(l.Leases, aQuarter(l.Leases), false),
 		laneIssues:      newRoom(l.Issues, aQuarter(l.Issues), true),
 		laneExchanges:   newRoom(l.Issues, max(1, l.Issues/16), false),
+		laneUses:        newRoom(reportsAtATime, aQuarter(reportsAtATime), false),
 		laneAttest:      newRoom(l.Attest, aQuarter(l.Attest), true),
 		laneStrangers:   newRoom(l.Strangers, aQuarter(l.Strangers), true),
 	}

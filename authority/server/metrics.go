@@ -115,6 +115,10 @@ func newCollector(s *Server) *collector {
 	add(n, "writ_policy_allowed_total", "Requests that the policy allowed.", func(m *authority.Metrics) float64 { return float64(m.Policy.Allowed) })
 	add(n, "writ_policy_denied_total", "Requests that the policy denied.", func(m *authority.Metrics) float64 { return float64(m.Policy.Denied) })
 	add(n, "writ_policy_failures_total", "Requests denied because the policy gave no valid answer.", func(m *authority.Metrics) float64 { return float64(m.Policy.Failed) })
+	add(g, "writ_uses_bytes", "Size of the files of uses.", func(*authority.Metrics) float64 { return float64(s.a.Uses().Metrics().Bytes) })
+	add(n, "writ_uses_rows_total", "Rows of uses stored.", func(*authority.Metrics) float64 { return float64(s.a.Uses().Metrics().Stored) })
+	add(n, "writ_uses_foreign_total", "Rows refused because their token is of another audience.", func(*authority.Metrics) float64 { return float64(s.a.Uses().Metrics().Foreign) })
+	add(n, "writ_uses_dropped_total", "Calls that services could not report.", func(*authority.Metrics) float64 { return float64(s.a.Uses().Metrics().Dropped) })
 	add(g, "writ_audit_records", "Records in the audit log.", func(m *authority.Metrics) float64 { return float64(m.AuditSize) })
 	return c
 }

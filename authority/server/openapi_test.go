@@ -148,6 +148,10 @@ func (b *builder) schema(t reflect.Type) object {
 		return object{"type": "string", "format": "uuid"}
 	case t == reflect.TypeFor[capability.BranchID]():
 		return object{"type": "string", "pattern": "^[0-9a-f]{32}$"}
+	case t.String() == "netip.Prefix":
+		return object{"type": "string"}
+	case t.String() == "report.Encoded":
+		return object{"type": "string", "format": "binary"}
 	case t.String() == "time.Time":
 		return object{"type": "string", "format": "date-time"}
 	case t == reflect.TypeFor[[]byte]():

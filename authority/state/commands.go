@@ -62,6 +62,9 @@ const (
 	KindAddPoolMember    Kind = 83
 	KindRemovePoolMember Kind = 84
 
+	// Uses: 130 to 134.
+	KindForgetUses Kind = 130
+
 	// The policy: 110 to 114.
 	KindPushPolicy Kind = 110
 
@@ -105,6 +108,7 @@ var kinds = [...]kind{
 	KindSetRoots:          remembers((*applier).setRoots),
 	KindAttest:            returns((*applier).attest),
 	KindAttestFailed:      returns((*applier).attestFailed),
+	KindForgetUses:        remembers((*applier).forgetUses),
 	KindForgetDevice:      remembers((*applier).forgetDevice),
 	KindPutSecret:         remembers((*applier).putSecret),
 	KindRemoveSecret:      remembers((*applier).removeSecret),

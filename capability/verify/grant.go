@@ -96,6 +96,9 @@ func (g *Grant) AppendBranches(dst []capability.BranchID) []capability.BranchID 
 	return dst
 }
 
+// Holder reports whether the token is bound to a key.
+func (g *Grant) Holder() bool { return g.clearance.later[0] != 0 }
+
 // LogLevel returns the strictest level that a log caveat requires, or "".
 func (g *Grant) LogLevel() string { return g.logLevel }
 

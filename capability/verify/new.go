@@ -95,3 +95,7 @@ func (v *Verifier) Within(bound time.Duration) *Verifier {
 	tighter.bound = bound
 	return &tighter
 }
+
+// Revocations returns the revocations of WithRevocations, or nil. If they are a replica's, a guard
+// reports its calls through that replica.
+func (v *Verifier) Revocations() Revocations { return v.revocations }

@@ -8,6 +8,7 @@ import "github.com/writ-dev/writ/capability"
 type RefusedToken struct {
 	Identifier capability.Identifier
 	Branch     capability.BranchID // of the token as presented
+	Holder     bool                // the verifier met a holder caveat; it reads no caveat of a token that has ended
 	Err        error               // the reason for the refusal
 }
 

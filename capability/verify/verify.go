@@ -160,7 +160,7 @@ func (v *Verifier) decide(ctx context.Context, g *Grant, req *Request, dry bool)
 		cl := &g.clearance
 		cl.ctx, cl.request, cl.revocations, cl.grant = ctx, req, v.revocations, g
 		if err = v.clear(cl, dry); err != nil {
-			err = &RefusedToken{Identifier: g.id.Identifier(), Branch: g.branchAt(g.points() - 1), Err: err}
+			err = &RefusedToken{Identifier: g.id.Identifier(), Branch: g.branchAt(g.points() - 1), Holder: g.Holder(), Err: err}
 		}
 		cl.handOver(err == nil)
 		cl.ctx, cl.request, cl.revocations, cl.grant = nil, nil, nil, nil

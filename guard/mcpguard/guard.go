@@ -167,6 +167,7 @@ func (m *mapper) tool(params json.RawMessage) (c guard.Call, err error) {
 	if json.Unmarshal(params, &p) != nil || json.Unmarshal(p["name"], &name) != nil {
 		return c, errors.New("not the parameters of a tool's call")
 	}
+	c.Name = name
 	t, mapped := m.Tools[name]
 	if !mapped && m.OnlyMappedTools {
 		return c, guard.ErrNotFound

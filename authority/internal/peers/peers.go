@@ -35,9 +35,13 @@ const (
 	MethodRecords = raftstore.FirstMethod + 2 // audit records, see audit.Trail
 	MethodRecall  = raftstore.FirstMethod + 3 // []recall → nothing
 	MethodMember  = raftstore.FirstMethod + 4 // state.MemberRecord of the caller, with its addresses → nothing
-	MethodPeers   = raftstore.FirstMethod + 5 // → []api.ClusterPeer: the members
-	MethodRoot    = raftstore.FirstMethod + 6 // RootRequest → keyring.Bootstrapped
-	MethodRekey   = raftstore.FirstMethod + 7 // state.RekeyMember of the caller, without its Wrap → nothing
+
+	MethodKeepUses  = raftstore.FirstMethod + 10 // these three: see package uses
+	MethodListUses  = raftstore.FirstMethod + 11
+	MethodEraseUses = raftstore.FirstMethod + 12
+	MethodPeers     = raftstore.FirstMethod + 5 // → []api.ClusterPeer: the members
+	MethodRoot      = raftstore.FirstMethod + 6 // RootRequest → keyring.Bootstrapped
+	MethodRekey     = raftstore.FirstMethod + 7 // state.RekeyMember of the caller, without its Wrap → nothing
 )
 
 // RootRequest asks the leader for a new root token.

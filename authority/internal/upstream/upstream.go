@@ -8,8 +8,11 @@ import (
 	"net/url"
 	"strconv"
 
+	"github.com/fxamacker/cbor/v2"
+
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/client"
+	"github.com/writ-dev/writ/internal/report"
 )
 
 // Client makes a replica's calls with a service's credential.
@@ -59,4 +62,16 @@ func (c *Client) Verify(ctx context.Context, set []byte) (*api.VerifyResponse, e
 func (c *Client) Consistency(ctx context.Context, older, newer int64) (*api.Proof, error) {
 	return client.Do[api.Proof](ctx, c.Client, get("/v1/audit/consistency",
 		url.Values{"old": {strconv.FormatInt(older, 10)}, "new": {strconv.FormatInt(newer, 10)}}))
+}
+
+// Report sends a batch of uses. It tries each node once.
+func (c *Client) Report(ctx context.Context, audience string, b *report.Batch) error {
+	body, err := cbor.Marshal(b)
+	if err != nil {
+		return err
+	}
+	k := ask("/v1/uses", report.Encoded(body))
+	k.Query = url.Values{"audience": {audience}}
+	_, err = client.Do[struct{}](ctx, c.Client, k)
+	return err
 }

@@ -227,7 +227,7 @@ func (p *Policy) tool(name string) (guard.Call, error) {
 		return guard.Call{}, guard.ErrNotFound
 	}
 	resource, err := caveats.SplitResource(name)
-	return guard.Call{Action: cmp.Or(t.Action, "call"), Resource: resource}, err
+	return guard.Call{Name: name, Action: cmp.Or(t.Action, "call"), Resource: resource}, err
 }
 
 // toolCalls returns calls in which each value of each argument stands at least once. A caveat

@@ -7,6 +7,7 @@ import (
 
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/verify"
+	"github.com/writ-dev/writ/internal/report"
 )
 
 // Call is the result of routing a request. The router must have refused ambiguous targets.
@@ -24,8 +25,18 @@ type Call struct {
 	Meter Meter
 	// BodyUnseen says that another proxy has the body. Caveats that bind the request deny.
 	BodyUnseen bool
+	// Outcome, if set, can add to the use report of an allowed call.
+	Outcome Outcome
 	// Next serves the call if the token allows it.
 	Next http.Handler
+}
+
+// Outcome gives the facts about a call that are known only at its end.
+type Outcome interface {
+	// Await is called before Next. It reports whether the use report must wait for Result.
+	Await(*http.Request) bool
+	// Result is called after Next.
+	Result() (unit string, cost uint64, writes []report.Detail)
 }
 
 // Meter is a verify.Meter that needs the request.

@@ -1,0 +1,81 @@
+package uses
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/atomicfile"
+	"github.com/writ-dev/writ/authority/internal/peers"
+)
+
+// forgotten has the time up to which each subject's rows must go, in Unix milliseconds.
+type forgotten map[string]int64
+
+func (f forgotten) has(u *api.Use) bool {
+	until, ok := f[u.Subject]
+	return ok && u.Time.UnixMilli() <= until
+}
+
+func (k *Keeper) readForgotten() (forgotten, error) {
+	list, err := k.cfg.Registry.ForgottenUses()
+	f := make(forgotten, len(list))
+	for _, r := range list {
+		f[r.Subject] = r.Until
+	}
+	return f, err
+}
+
+// Erase asks all nodes to delete the rows that the state lists as forgotten. It returns the nodes
+// that have not finished. These go on by themselves.
+func (k *Keeper) Erase(ctx context.Context) (pending []string) {
+	_, pending = k.askAll(ctx, peers.MethodEraseUses, nil, nil)
+	return pending
+}
+
+func (k *Keeper) hearErase(ctx context.Context, _ string, _ []byte) ([]byte, error) {
+	if !k.cfg.CatchUp(ctx) {
+		return nil, errBehind
+	}
+	return nil, k.erase(ctx)
+}
+
+// erase rewrites this node's files. The file "erased" has a hash of the list for which that is done.
+func (k *Keeper) erase(ctx context.Context) error {
+	select {
+	case k.erasing <- struct{}{}:
+		defer func() { <-k.erasing }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	gone, err := k.readForgotten()
+	if err != nil || len(gone) == 0 {
+		return err
+	}
+	k.mu.Lock()
+	k.forgotten = gone // for rows that are still on their way
+	k.mu.Unlock()
+	path, sum := filepath.Join(k.cfg.Dir, "erased"), sha256.Sum256(fmt.Append(nil, gone)) // fmt sorts the keys
+	if done, _ := os.ReadFile(path); bytes.Equal(done, sum[:]) || k.store.size() == 0 {
+		return nil
+	}
+	var wanted marks
+	var times period
+	for subject, until := range gone {
+		wanted.add(markOf(subject))
+		times.last = max(times.last, until)
+	}
+	for _, c := range k.store.find(times, &wanted) {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if err := k.store.rewrite(c.file, &wanted, gone.has); err != nil {
+			return err
+		}
+	}
+	return atomicfile.Replace(path, sum[:])
+}
