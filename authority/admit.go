@@ -183,7 +183,7 @@ func (a *Authority) inheritAdmission(m *minting, parent *state.TokenRecord, agen
 	}
 	agents := parent.Agents
 	if agent != "" || len(agents) == 0 {
-		agents = distinct(append(slices.Clone(agents), cmp.Or(agent, trust.Unnamed)))
+		agents = slices.Compact(append(slices.Clone(agents), cmp.Or(agent, trust.Unnamed)))
 	}
 	var audiences []string
 	if m.record.Audience != api.AdminAudience {

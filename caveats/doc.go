@@ -37,6 +37,7 @@
 //	          | "log" sp level
 //	          | "when" sp ( ( "action" sp plain ) | ( "resource" sp pattern ) ) sp condition
 //	          | "for" sp plain sp condition
+//	          | "agent" sp plain
 //	          | "ext:" extension { sp word } .
 //
 //	test      = ( "is" sp value ) | ( "in" { sp value }- ) | ( "prefix" sp text )

@@ -102,6 +102,7 @@ func (g *Grant) NotAfter() time.Time { return g.must().identifier.NotAfter }
 func (g *Grant) Branch() capability.BranchID { return g.must().branch }
 
 // Declared returns a fact that was declared by a discharge which the minter required.
+// The key "agent" gives the agent that acts for the subject, as the authority named it.
 // Over HTTP it is available until the handler returns.
 func (g *Grant) Declared(key string) (string, bool) {
 	g.must().mu.Lock()

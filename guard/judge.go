@@ -188,6 +188,9 @@ func (j *judge) record(ctx context.Context, g *Grant, req *verify.Request, where
 		return &capability.Refusal{Code: capability.CodeObligation, Detail: "the guard's logger drops access records"}
 	}
 	attrs := appendCall(appendToken(make([]slog.Attr, 0, 8), &g.identifier, g.branch), req, where)
+	if agent, ok := g.Declared("agent"); ok {
+		attrs = append(attrs, slog.String("agent", agent))
+	}
 	if g.logLevel == "full" {
 		for _, f := range req.Arguments {
 			attrs = append(attrs, slog.String("argument "+adapter.Printable(f.Name), adapter.Printable(f.Value.Text())))

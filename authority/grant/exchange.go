@@ -71,7 +71,7 @@ func (x *exchanger) begin(ctx context.Context, grant *capability.Token, key pop.
 		return nil, id, err
 	}
 	got, err := x.exchange(ctx, grant, key, api.GrantExchangeRequest{
-		Audience: api.AdminAudience, Holder: x.key.HolderKey().String(), TTLSeconds: seconds(x.cfg.Lifetime), Caveats: conditions,
+		Audience: api.AdminAudience, Holder: x.key.HolderKey().String(), TTLSeconds: seconds(x.cfg.Lifetime), Caveats: conditions, Agent: x.cfg.Agent,
 	})
 	if err != nil {
 		return nil, id, err

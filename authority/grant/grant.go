@@ -77,6 +77,9 @@ type Config struct {
 	// TokenHolder binds the tokens to another program's key, "jkt:…" or "x5t:…". That program
 	// then makes the proofs. Empty: the run's key.
 	TokenHolder string
+	// Agent names a registered agent, whose ceiling then limits the run. Only the grant of a
+	// person or a workload takes one.
+	Agent string
 	// Program describes the agent. It is sent with each exchange, for the record.
 	Program *api.Agent
 	// Discharge adds discharges to a grant with third-party caveats, before each exchange and

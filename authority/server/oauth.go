@@ -85,8 +85,12 @@ func introspect(x *exchange, r *api.IntrospectRequest) (*api.IntrospectResponse,
 	default:
 		return inactive, nil
 	}
+	info, err := x.s.a.Token(x.ctx(), g.ID())
+	if err != nil {
+		return nil, err
+	}
 	return &api.IntrospectResponse{
-		Active: true, TokenType: "Bearer", Subject: g.Subject(), Audience: g.Audience(), ID: g.ID().String(),
+		Active: true, Act: api.ActOf(info.Act), TokenType: "Bearer", Subject: g.Subject(), Audience: g.Audience(), ID: g.ID().String(),
 		Issued: g.ID().Time().Unix(), Expires: g.Ends().Unix(),
 	}, nil
 }

@@ -44,6 +44,8 @@ type Issuer struct {
 	Agents        []string `toml:"agents"`         // that it may speak for; for people, none means all
 	Audiences     []string `toml:"audiences"`      // that its subjects can reach; none: no further limit
 	GrantLifetime string   `toml:"grant_lifetime"` // default: a grant ends with the exchanged token
+	// AgentNames maps the issuer's names in act, may_act and client_id to Agents.
+	AgentNames map[string]string `toml:"agent_names"`
 
 	grantLifetime time.Duration
 }
@@ -70,13 +72,18 @@ func (i *Issuer) check(_ *File, name string) (err error) {
 		return errors.New("one of client_id (sign-in), audience (exchange) and id_jag is required")
 	case i.Audience != "" && len(i.When) == 0:
 		return errors.New("exchange needs when, because an issuer may sign for strangers too")
-	case !i.ofPeople() && len(i.Agents) == 0:
-		return errors.New("an issuer of workloads needs agents")
+	case (!i.ofPeople() || i.IDJAG) && len(i.Agents) == 0:
+		return errors.New("an issuer of workloads or ID-JAGs needs agents")
 	case slices.ContainsFunc(i.Agents, func(a string) bool { return !ValidName(a) }):
 		return errors.New("agents: " + NameRule)
 	}
 	if err := i.OIDC().Check(); err != nil {
 		return err
+	}
+	for _, agent := range i.AgentNames {
+		if !slices.Contains(i.Agents, agent) {
+			return fmt.Errorf("agent_names: %.40q is not in agents", agent)
+		}
 	}
 	for name, want := range i.When {
 		if text, _ := want.(string); text == "" && want != true && want != false {

@@ -141,7 +141,7 @@ func (r *Request) agents() []string {
 	agents := slices.Clone(r.Earlier)
 	switch {
 	case r.Agent != "":
-		return union(agents, r.Agent)
+		return slices.Compact(append(agents, r.Agent))
 	case r.Client == CLI || r.Client+r.ClientHost == "":
 		return agents
 	case r.ClientHost == "" || r.ClientHost == CLI || !caveats.ValidName(clientPrefix+r.ClientHost):

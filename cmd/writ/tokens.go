@@ -97,6 +97,7 @@ func (a *app) printToken(p *printer, t *api.TokenInfo) {
 	p.field("revoked", map[bool]string{true: "yes", false: "no"}[t.Revoked])
 	p.field("audience", t.Audience)
 	p.field("subject", t.Subject)
+	p.field("acting", strings.Join(t.Act, ", then "))
 	p.field("owner", t.Owner)
 	p.field("purpose", t.Purpose)
 	p.field("auditor", t.Auditor)
