@@ -30,7 +30,7 @@ type AgentRequest struct {
 	Owner       string   `json:"owner,omitempty"`        // a subject, ISSUER:SUB; default: the caller, if signed in
 	OwnerPerson string   `json:"owner_person,omitempty"` // the owner's value of the issuer's person claim
 	Purpose     string   `json:"purpose"`
-	Audiences   []string `json:"audiences,omitempty"` // in addition to those that Ceiling names
+	Audiences   []string `json:"audiences,omitempty"` // default: those that Ceiling names
 	Ceiling     []string `json:"ceiling,omitempty"`   // each is "for AUDIENCE CONDITION"
 	Replace     bool     `json:"replace,omitempty"`   // change an existing agent, and enable it
 }

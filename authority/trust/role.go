@@ -81,10 +81,11 @@ func (r *Role) check(f *File, name string) (err error) {
 	return nil
 }
 
-// CheckLimits checks the audiences and conditions of a role or a ceiling. It returns all
-// audiences that they name.
+// CheckLimits checks the audiences and conditions of a role or a ceiling. It returns the
+// audiences, which default to those in the conditions.
 func CheckLimits(audiences, conditions []string) ([]string, error) {
 	count := make(map[string]int)
+	listed := len(audiences) > 0
 	audiences = slices.Clone(audiences)
 	for _, c := range conditions {
 		audience, inner, ok := terms.Cut(c)
@@ -96,6 +97,9 @@ func CheckLimits(audiences, conditions []string) ([]string, error) {
 		}
 		if err := checkLimit(inner); err != nil {
 			return nil, err
+		}
+		if listed && !slices.Contains(audiences, audience) { // a misspelt name would leave the right one unlimited
+			return nil, fmt.Errorf("%.100q is for none of the audiences", c)
 		}
 		if count[audience]++; count[audience] > maxLimits {
 			return nil, fmt.Errorf("more than %d conditions for %s", maxLimits, audience)

@@ -37,15 +37,12 @@ To limit one, write 'for AUDIENCE CONDITION'. Budgets count for each grant.`,
 				return err
 			}
 			for _, c := range ceiling {
-				all := !strings.HasPrefix(c, "for ")
-				before := len(r.Ceiling)
-				for _, audience := range r.Audiences {
-					if inner, one := strings.CutPrefix(c, "for "+audience+" "); all || one {
-						r.Ceiling = append(r.Ceiling, "for "+audience+" "+inner)
-					}
+				if strings.HasPrefix(c, "for ") {
+					r.Ceiling = append(r.Ceiling, c)
+					continue
 				}
-				if len(r.Ceiling) == before { // a misspelt audience would leave the right one unlimited
-					return usage(cmd, "%q is for no --audience of the agent", c)
+				for _, audience := range r.Audiences {
+					r.Ceiling = append(r.Ceiling, "for "+audience+" "+c)
 				}
 			}
 			return ask(a, cmd, &conn, func(ctx context.Context, c *operator.Client) (*api.RegisteredAgent, error) {

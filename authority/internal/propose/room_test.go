@@ -60,9 +60,11 @@ func TestFirst(t *testing.T) {
 
 type emptyState struct{}
 
-func (emptyState) Stamp() int64                           { return 1 }
-func (emptyState) Counts() state.Counts                   { return state.Counts{} }
-func (emptyState) IssuedBy(string) int                    { return 0 }
+func (emptyState) Stamp() int64               { return 1 }
+func (emptyState) Counts() state.Counts       { return state.Counts{} }
+func (emptyState) IssuedBy(string) int        { return 0 }
+func (emptyState) Places(string) state.Origin { return state.Origin{} }
+
 func (emptyState) Origin(capability.TokenID) state.Origin { return state.Origin{} }
 
 // countingState counts tokens. The first byte of a grant's id names its issuer.
