@@ -25,9 +25,9 @@ func TestVocabularyIsListedEverywhere(t *testing.T) {
 	for _, list := range []struct{ file, form, without string }{
 		{"doc.go", `"%s" `, ""}, // the grammar
 		{"../docs/caveats.md", "`%s", ""},
-		{"../cmd/writ/topics.go", "\n  %s", "bound declare"},
-		{"../cmd/writ/completion.go", `"%s"`, "request bound declare ext:"},
-		{"../authority/server/permissions.go", `"%s"`, "argument service max-calls max-units request bound declare log when for ext:"}, // no call to the authority meets these
+		{"../cmd/writ/topics.go", "\n  %s", "bound declare agent"},
+		{"../cmd/writ/completion.go", `"%s"`, "request bound declare agent ext:"},
+		{"../authority/server/permissions.go", `"%s"`, "argument service max-calls max-units request bound declare log when for agent ext:"}, // no call to the authority meets these
 	} {
 		text, err := os.ReadFile(list.file)
 		if err != nil {
@@ -53,7 +53,7 @@ func TestVocabularyExamples(t *testing.T) {
 		if usages[kind] != u || !strings.HasPrefix(u.Syntax, u.Condition) || u.Meaning == "" {
 			t.Errorf("%s: its example %q is of another condition", u.Condition, name)
 		}
-		if u.Condition != "max-calls" && u.Condition != "max-units" && u.Condition != "for" {
+		if u.Condition != "max-calls" && u.Condition != "max-units" && u.Condition != "for" && u.Condition != "agent" {
 			if err := ValidateDischarge(u.Example); err != nil {
 				t.Error(err)
 			}
@@ -149,7 +149,7 @@ func unreadableFor(condition []byte, req *verify.Request) bool {
 
 func checkReadability(t interface{ Fatalf(string, ...any) }, condition string) {
 	err := ValidateDischarge(condition)
-	if strings.HasPrefix(condition, "max-") || strings.HasPrefix(condition, "for ") {
+	if strings.HasPrefix(condition, "max-") || strings.HasPrefix(condition, "for ") || strings.HasPrefix(condition, "agent ") {
 		err = Validate(condition)
 	}
 	for i, req := range requests {

@@ -207,13 +207,16 @@ func (m *Machine) Reaching() (more bool) {
 
 // LastPass returns the value of ReachResult.Passes at which all revocations so far are complete.
 func (m *Machine) LastPass() (n uint64) {
-	m.read(func(mem *memory) {
-		n = mem.meta.Passes
-		for _, p := range []pass{mem.meta.Pass, mem.meta.NextPass} {
-			if p != (pass{}) {
-				n++
-			}
+	m.read(func(mem *memory) { n = mem.lastPass() })
+	return n
+}
+
+func (m *memory) lastPass() uint64 {
+	n := m.meta.Passes
+	for _, p := range []pass{m.meta.Pass, m.meta.NextPass} {
+		if p != (pass{}) {
+			n++
 		}
-	})
+	}
 	return n
 }

@@ -47,6 +47,8 @@ type TrustRecord struct {
 	By        string   `cbor:"4,keyasint"`
 	At        int64    `cbor:"5,keyasint"` // Unix ms
 	Suspended bool     `cbor:"6,keyasint,omitempty"`
+	// Ending is the value of meta.Passes at which the admissions of removed ties are revoked.
+	Ending uint64 `cbor:"7,keyasint,omitempty"`
 }
 
 // TrustResult is the result of a change to the trust file or to an agent.
@@ -74,11 +76,16 @@ func (a *applier) setTrust(h *Header, b *SetTrust) (*TrustResult, error) {
 	if own := a.admissionOf(h.Actor.Token); own != nil && next.lacks(own.Ties) {
 		return nil, refuse(api.CodeConflict, "this file changes or removes your own role or issuer; push it with another role, or with the root token")
 	}
+	if next.Ending = a.trust.Ending; a.meta.Passes < next.Ending && a.trust.lacks(next.Ties) {
+		// A tie that came back would save the admissions that the pass has not reached.
+		return nil, refuse(api.CodeOverloaded, "the push before is still revoking tokens; nothing was done")
+	}
 	for _, p := range b.Pins {
 		a.w.put(bucketBroker, []byte(keyPin+p.Name), []byte(p.Pin))
 	}
 	if next.lacks(a.trust.Ties) {
 		a.reachAll(h)
+		next.Ending = a.lastPass()
 	}
 	a.putTrust(next)
 	a.audit(h, auditRecord{Action: "push-trust", Revision: int64(next.Version), Document: fmt.Sprintf("%x", sha256.Sum256([]byte(b.Text)))})

@@ -56,6 +56,14 @@ func TestAdmissionIsCheckedWhenApplied(t *testing.T) {
 	}
 }
 
+func TestTieReturnsOnlyAfterThePass(t *testing.T) {
+	r := trusting(t)
+	r.must(KindSetTrust, &SetTrust{})
+	r.refused(api.CodeOverloaded, KindSetTrust, &SetTrust{Ties: []string{"tie"}})
+	r.must(KindReach, &Reach{})
+	r.must(KindSetTrust, &SetTrust{Ties: []string{"tie"}})
+}
+
 func TestAssertionStaysUsed(t *testing.T) {
 	r := trusting(t)
 	ad := Admission{Shown: []Shown{{"corp:alice", epochStart}}, Once: Digest{1}, OnceUntil: epochStart + 1}
@@ -73,11 +81,9 @@ func TestDisablingOutlastsSnapshotAndEnabling(t *testing.T) {
 	old := must(r.admit("old", Admission{}))
 	r.must(KindDisableAgent, &DisableAgent{"builder", "spam"})
 	r.must(KindPutAgent, &PutAgent{builder, true})
-	var saved bytes.Buffer
-	s := must(r.m.Snapshot())
-	defer s.Release()
+	saved := persist(t, r.m)
 	r.m = openMachine(t, nil)
-	if err := errors.Join(s.Persist(&saved), r.m.Restore(&saved)); err != nil {
+	if err := r.m.Restore(bytes.NewReader(saved)); err != nil {
 		t.Fatal(err)
 	}
 	fresh := must(r.admit("new", Admission{}))

@@ -10,9 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/writ-dev/writ/authority"
 	"github.com/writ-dev/writ/authority/api"
-	"github.com/writ-dev/writ/authority/authoritytest"
 	"github.com/writ-dev/writ/authority/broker/brokertest"
 	"github.com/writ-dev/writ/authority/client"
 	"github.com/writ-dev/writ/authority/grant"
@@ -290,13 +288,7 @@ func TestRemovedIssuer(t *testing.T) {
 }
 
 func TestEachSubjectHasItsOwnShare(t *testing.T) {
-	r := newRig(t, brokertest.Start(t, roles, authoritytest.Options{Authority: func(c *authority.Config) { c.MaxTokens = 300 }}))
-	var err error
-	for i := 0; i < 20 && err == nil; i++ {
-		_, err = r.login(alice, trust.Request{})
-	}
-	r.want(err, api.CodeOverloaded)
-	r.want(errOf(r.login(olga, trust.Request{Role: "admin"})), nil)
+	r := newRig(t, brokertest.Start(t, roles))
 	account := func(subject string) string { return state.Account(r.Authority.ShareName(subject)) }
 	if account("corp:alice") == account("corp:olga") || account("corp:olga") != account("corp:olga:x") || account("ops:a") != account("ops:b") {
 		t.Error("lanes are shared out by person, with the credentials that the person issues")

@@ -104,3 +104,18 @@ func TestExchangesFillNoRegistry(t *testing.T) {
 		t.Error("an issuer at its own bound stops the grants of another")
 	}
 }
+
+func (s *countingState) Places(subject string) state.Origin {
+	return s.Origin(capability.TokenID{0, subject[len(subject)-1]})
+}
+
+func TestAdmissionsFillNoRegistry(t *testing.T) {
+	s := &countingState{issuers: [2]int{100}, grants: map[capability.TokenID]int{{0, 'a'}: 100}}
+	p := newProposer(Config{State: s, MaxTokens: 3500}, 1)
+	for subject, want := range map[string]bool{"corp:a": false, "corp:b": true} {
+		h := &state.Header{Kind: state.KindIssue, Actor: state.Actor{Name: subject, Audience: state.Admitted}}
+		if err := p.roomFor(MinFree, h); (err == nil) != want {
+			t.Errorf("%s: %v", subject, err)
+		}
+	}
+}
