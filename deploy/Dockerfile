@@ -12,8 +12,8 @@ RUN CGO_ENABLED=0 go -C cmd/writ-policy build -trimpath -buildvcs=false -ldflags
 FROM alpine:3.22
 RUN addgroup -g 65532 writ && adduser -D -H -u 65532 -G writ writ \
  && install -d -m 0700 -o writ -g writ /var/lib/writ /var/lib/writ-key
-COPY --from=build /out/writ /usr/local/bin/writ
 COPY --from=build /out/writ-policy /usr/local/bin/writ-policy
+COPY --from=build /out/writ /usr/local/bin/writ
 USER 65532:65532
 ENV WRIT_DATA_DIR=/var/lib/writ/data \
     WRIT_NODE_KEY=/var/lib/writ-key/node.key \
