@@ -35,6 +35,7 @@ const (
 	CodeRateLimited       Code = "rate_limited"       // a max-rate caveat; the call may be retried later
 	CodeDischargeRequired Code = "discharge_required" // a third-party caveat without its discharge
 	CodeDischargeInvalid  Code = "discharge_invalid"  // a discharge that does not verify, is not bound, or is not needed
+	CodeApprovalRequired  Code = "approval_required"  // people must approve the call first
 	CodeUnknownCaveat     Code = "unknown_caveat"     // a condition that this verifier does not know or cannot read
 	CodeObligation        Code = "obligation"         // the service does not fulfil an obligation of the token
 	CodeNotForwardable    Code = "not_forwardable"    // the token is bound to another hop

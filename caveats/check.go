@@ -144,6 +144,7 @@ const (
 	kindBranch
 	kindBound
 	kindDeclare
+	kindUnapproved
 	kindDevice
 	kindLog
 	kindWhen
@@ -186,6 +187,8 @@ func kindOf(name []byte) kind {
 		return kindBound
 	case "declare":
 		return kindDeclare
+	case "unapproved":
+		return kindUnapproved
 	case "device":
 		return kindDevice
 	case "log":
@@ -239,6 +242,8 @@ func (k *Checker) Check(cl *verify.Clearance, c verify.Caveat) error {
 		}
 		cl.Declare(c, key.text, value.value())
 		return nil
+	case kindUnapproved:
+		return checkUnapproved(cl, c, &w)
 	case kindDevice:
 		d, ok := parseDevice(&w)
 		if !ok {
@@ -472,11 +477,19 @@ func (k *Checker) checkRequest(cl *verify.Clearance, c verify.Caveat, w *words) 
 	if !ok {
 		return unknown(c)
 	}
+	// A discharger's request is accepted once, whatever its method. The cache then remembers the
+	// discharge until its own time: two approvals allow two equal calls.
+	single := c.Discharge && c.Issued && want.timed
+	key, ends := want.hash, cl.BeginsBy()
+	if single {
+		point := cl.Branch(c)
+		key, ends = sha256.Sum256(point[:]), want.until.millis()
+	}
 	switch cl.Stage() {
 	case verify.StageRate:
-		return k.checkReplay(cl, c, want.hash)
+		return k.checkReplay(cl, c, key, time.UnixMilli(ends))
 	case verify.StageGiveBack:
-		k.replays.forget(want.hash)
+		k.replays.forget(key)
 		return nil
 	}
 	until := int64(0)
@@ -503,7 +516,7 @@ func (k *Checker) checkRequest(cl *verify.Clearance, c verify.Caveat, w *words) 
 		return refuse(c, capability.CodeRequestMismatch, detail)
 	}
 	cl.BindRequest(c, until)
-	if k.once(m) {
+	if single || k.once(m) {
 		cl.Later(c, verify.StageRate)
 	}
 	return nil
@@ -512,8 +525,8 @@ func (k *Checker) checkRequest(cl *verify.Clearance, c verify.Caveat, w *words) 
 // checkReplay accepts a request once. It runs late, so that a call which was refused for
 // another reason can be repeated. How long it remembers the request does not depend on what a
 // holder adds to the token: an earlier end would have the request forgotten.
-func (k *Checker) checkReplay(cl *verify.Clearance, c verify.Caveat, hash [32]byte) error {
-	now, ends := cl.Request().Now, time.UnixMilli(cl.BeginsBy())
+func (k *Checker) checkReplay(cl *verify.Clearance, c verify.Caveat, hash [32]byte, ends time.Time) error {
+	now := cl.Request().Now
 	if ends.Sub(now) > maxReplayWindow {
 		return refuse(c, capability.CodeRequestMismatch,
 			"a call that is accepted once needs a time within "+maxReplayWindow.String()+" in its request caveat, or a time-before ahead of it")

@@ -85,6 +85,8 @@ func Describe(condition string) string {
 	case kindDeclare:
 		key, value, _ := parseDeclare(&w)
 		return "in a discharge: declares that " + printable(string(key.value())) + " is " + printable(string(value.value()))
+	case kindUnapproved:
+		return describeUnapproved(&w)
 	case kindDevice:
 		return "only while the device " + either(w.texts(plainText)) + " is not revoked"
 	case kindLog:

@@ -33,6 +33,7 @@
 //	          | "branch" sp nonce [ sp label ]
 //	          | "bound" sp branch
 //	          | "declare" sp name sp text
+//	          | "unapproved" { sp "when" sp ( ( "action" sp plain ) | ( "resource" sp pattern ) ) } sp plain
 //	          | "device" sp device
 //	          | "log" sp level
 //	          | "when" sp ( ( "action" sp plain ) | ( "resource" sp pattern ) ) sp condition
@@ -128,6 +129,12 @@
 // "agent builder" demands nothing. It names the agent that acts for the token's subject, and a
 // service reads it with Declared("agent"). It holds only in the issued prefix: added by a holder,
 // in a discharge or after for, it denies.
+//
+// # Approvals
+//
+// "unapproved when action push release" stands in a discharge of the authority. It refuses pushes
+// with approval_required, after all other caveats have held. The holder replaces the discharge
+// when the group release has agreed (package authority/approve).
 //
 // # Time
 //

@@ -29,7 +29,7 @@ func parseFor(w *words) bool {
 		return false
 	}
 	switch kind, inner := read(w.rest); kind {
-	case kindFor, kindHolder, kindRequest, kindBranch, kindBound, kindDeclare, kindAgent:
+	case kindFor, kindHolder, kindRequest, kindBranch, kindBound, kindDeclare, kindAgent, kindUnapproved:
 		return false
 	default:
 		return readable(kind, &inner)

@@ -34,6 +34,7 @@ var usages = [...]usage{
 	kindBranch:     {"branch", "branch NONCE [LABEL]", "always true; keeps siblings apart", "branch 000102030405060708090a0b helper"},
 	kindBound:      {"bound", "bound BRANCH", "in a discharge: the token passes through this branch", "bound 000102030405060708090a0b0c0d0e0f"},
 	kindDeclare:    {"declare", "declare KEY VALUE", "in a discharge: a fact", "declare policy prod-7"},
+	kindUnapproved: {"unapproved", "unapproved [when action|resource NAME]… GROUP", "in a discharge: these calls wait for the approval of GROUP", "unapproved when action push release"},
 	kindDevice:     {"device", "device ID", "the device is not revoked", "device 000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f"},
 	kindLog:        {"log", "log minimal|metadata|full", "the service logs the call at this level at least", "log metadata"},
 	kindWhen:       {"when", "when action|resource NAME CONDITION", "CONDITION holds, if the call has this action or resource; others pass", "when action pay argument amount <= 100.00"},
@@ -75,7 +76,7 @@ func validate(condition string, discharge bool) error {
 	switch {
 	case discharge && kind == kindFor:
 		return invalid("for cannot stand in a discharge")
-	case !discharge && (kind == kindBound || kind == kindDeclare):
+	case !discharge && (kind == kindBound || kind == kindDeclare || kind == kindUnapproved):
 		return invalid("%s stands in discharges only", usages[kind].Condition)
 	case discharge && (kind == kindMaxCalls || kind == kindMaxUnits || kind == kindAgent):
 		return invalid("%s cannot stand in a discharge", usages[kind].Condition)
@@ -108,6 +109,8 @@ func readable(kind kind, w *words) (ok bool) {
 		_, ok = parseBound(w)
 	case kindDeclare:
 		_, _, ok = parseDeclare(w)
+	case kindUnapproved:
+		_, ok = parseUnapproved(w, &verify.Request{})
 	case kindDevice:
 		_, ok = parseDevice(w)
 	case kindLog:

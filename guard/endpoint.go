@@ -71,6 +71,8 @@ type call struct {
 	origin   origin
 	writer   http.ResponseWriter
 	routed   *routed.Call // nil unless the gateway has routed the call
+
+	unapproved error // see precheck
 }
 
 func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -107,7 +109,8 @@ func (e *endpoint) serve(c *call, r *http.Request, next http.Handler) {
 		e.refuse(c, r, err, cred)
 		return
 	}
-	if err := e.settings.allow(r.Context(), e.verifier, &c.grant, cred, req, e.pattern); err != nil {
+	if err := e.judge(c, r, cred); err != nil {
+		e.offerApproval(c, r, cred, err)
 		e.refuse(c, r, err, cred)
 		return
 	}
@@ -233,7 +236,7 @@ func (e *endpoint) readCall(c *call, r *http.Request, cred verify.Credential) er
 			return shape(err)
 		}
 		req.Action, req.Resource, req.Arguments = also.Action, also.Resource, also.Arguments
-		if _, err := e.settings.dryRun(r.Context(), e.verifier, cred, *req); err != nil {
+		if err := e.precheck(c, r, cred, *req); err != nil {
 			return err
 		}
 	}
@@ -285,7 +288,7 @@ func (e *endpoint) cover(c *call, r *http.Request, cred verify.Credential) error
 	req.Whole = true
 	last := len(all) - 1
 	for _, p := range all[:last] {
-		if _, err := e.settings.dryRun(r.Context(), e.verifier, cred, p.of(*req)); err != nil {
+		if err := e.precheck(c, r, cred, p.of(*req)); err != nil {
 			return err
 		}
 	}
@@ -440,7 +443,7 @@ func (e *endpoint) readBody(c *call, r *http.Request, cred verify.Credential) ([
 	if !e.settings.http.bodies.Take(c.subject, n) {
 		return nil, errBodies
 	}
-	c.held = n
+	c.held += n
 	var w watch
 	ctx := w.start(r.Context(), &sender{e, cred, c.request}, defaultRecheck, c.writer)
 	defer w.stop()

@@ -68,7 +68,7 @@ func (e *endpoint) each(c *call, r *http.Request, cred verify.Credential) error 
 		if req.Arguments = slices.Concat(common, arguments); i == len(all)-1 {
 			break
 		}
-		if _, err := e.settings.dryRun(r.Context(), e.verifier, cred, *req); err != nil {
+		if err := e.precheck(c, r, cred, *req); err != nil {
 			return err
 		}
 		c.grant.each = append(c.grant.each, Call{Action: req.Action, Resource: req.Resource, Arguments: req.Arguments})

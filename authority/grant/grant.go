@@ -85,6 +85,11 @@ type Config struct {
 	// Discharge adds discharges to a grant with third-party caveats, before each exchange and
 	// never concurrently. Use wallet.Wallet.Renew: a token ends with its discharges.
 	Discharge func(context.Context, *capability.Token) (*capability.Token, time.Time, error)
+	// Waiting is called when a call begins to wait for people's approval. It may be nil. Calls to
+	// it may be concurrent.
+	Waiting func(api.ApprovalStatus)
+	// Reason tells approvers why the agent works. It has at most 500 bytes.
+	Reason string
 }
 
 // FromEnv opens a run with the environment variables WRIT_ADDR, WRIT_CA_FINGERPRINT,

@@ -11,6 +11,7 @@ import (
 
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/capability"
+	"github.com/writ-dev/writ/internal/approval"
 )
 
 const (
@@ -29,6 +30,7 @@ type Token struct {
 	Text string // the credential
 	ID   capability.TokenID
 
+	waits    bool      // some of its calls need an approval
 	notAfter time.Time // by the authority's clock
 	clock    func() int64
 	life     time.Duration
@@ -39,7 +41,7 @@ type Token struct {
 // machine's date does not matter.
 func newToken(r *api.GrantExchangeResponse, clock func() int64, asked int64) *Token {
 	life := time.Duration(r.ExpiresIn) * time.Second
-	return &Token{Text: r.Token, ID: r.ID, notAfter: r.NotAfter, clock: clock, life: life, ends: time.Duration(asked) + life}
+	return &Token{Text: r.Token, ID: r.ID, waits: approval.Open(r.Token), notAfter: r.NotAfter, clock: clock, life: life, ends: time.Duration(asked) + life}
 }
 
 // Left returns the time until the token expires. Time in suspension counts.

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/writ-dev/writ/caveats/pop"
+	"github.com/writ-dev/writ/internal/approval"
 )
 
 var errPlaintext = errors.New("grant: a token does not travel without TLS")
@@ -21,6 +22,9 @@ func (r *Run) Client(audience string) *http.Client {
 // and repeats the request once, provided that the body can be read again. It sends no token after
 // a redirect to another origin, and none without TLS except to loopback addresses. A nil base is
 // http.DefaultTransport.
+//
+// A call that needs people's approval waits for it, and fails with the errors of [Run.Approve].
+// With a token that has such a caveat, the transport keeps bodies of up to 64 MiB in memory.
 func (r *Run) Transport(audience string, base http.RoundTripper) http.RoundTripper {
 	return &transport{run: r, audience: audience, Transport: pop.Transport{Signer: r.x.key, Base: base}}
 }
@@ -45,16 +49,42 @@ func (t *transport) RoundTrip(r *http.Request) (*http.Response, error) {
 		}
 		return nil, err
 	}
-	resp, err := t.Transport.RoundTrip(withToken(r, token))
-	if err != nil || resp.StatusCode != http.StatusUnauthorized {
+	if !token.waits {
+		resp, _, err := t.send(r, token)
 		return resp, err
 	}
-	again := t.repetition(r, token)
+	return approval.Repeat(r, func(r *http.Request, approved string) (resp *http.Response, err error) {
+		if approved != "" {
+			return t.Transport.RoundTrip(withToken(r, &Token{Text: approved}))
+		}
+		resp, token, err = t.send(r, token)
+		return resp, err
+	}, func(binding string) (string, error) {
+		approved, err := t.run.Approve(r.Context(), t.audience, token.Text, binding)
+		if err == nil && approved == "" {
+			token, err = t.tokenFor(r)
+		}
+		return approved, err
+	})
+}
+
+// send also returns the token that the answer is about.
+func (t *transport) send(r *http.Request, token *Token) (*http.Response, *Token, error) {
+	resp, err := t.Transport.RoundTrip(withToken(r, token))
+	if err != nil || resp.StatusCode != http.StatusUnauthorized {
+		return resp, token, err
+	}
+	next, err := t.run.Renew(r.Context(), t.audience, token)
+	if err != nil || next == token {
+		return resp, token, nil
+	}
+	again := repetition(r, next)
 	if again == nil {
-		return resp, nil
+		return resp, token, nil
 	}
 	_ = resp.Body.Close()
-	return t.Transport.RoundTrip(again)
+	resp, err = t.Transport.RoundTrip(again)
+	return resp, next, err
 }
 
 func (t *transport) tokenFor(r *http.Request) (*Token, error) {
@@ -67,11 +97,7 @@ func (t *transport) tokenFor(r *http.Request) (*Token, error) {
 }
 
 // repetition returns the request with a new token, or nil if it cannot be repeated.
-func (t *transport) repetition(r *http.Request, refused *Token) *http.Request {
-	token, err := t.run.Renew(r.Context(), t.audience, refused)
-	if err != nil || token == refused {
-		return nil
-	}
+func repetition(r *http.Request, token *Token) *http.Request {
 	out := withToken(r, token)
 	if r.Body == nil || r.Body == http.NoBody {
 		return out
@@ -79,6 +105,7 @@ func (t *transport) repetition(r *http.Request, refused *Token) *http.Request {
 	if r.GetBody == nil {
 		return nil
 	}
+	var err error
 	if out.Body, err = r.GetBody(); err != nil {
 		return nil
 	}

@@ -98,6 +98,20 @@ func (r view) Authenticate(ctx context.Context, set []byte, branches []capabilit
 	return append(branches, answer.Branches...), nil
 }
 
+// SignBinding lets the authority sign for a service without keys: see verify.Unapproved.Sign.
+func (r view) SignBinding(ctx context.Context, id *capability.Identifier, binding []byte) ([]byte, error) {
+	done, err := r.ask(&ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	answer, err := r.client.SignBinding(ctx, api.BindingRequest{Audience: id.Audience, Epoch: id.Epoch, Generation: id.Generation, Binding: binding})
+	if err != nil {
+		return nil, err
+	}
+	return answer.MAC, nil
+}
+
 const (
 	maxAsking  = 64   // concurrent calls to the authority
 	maxWaiting = 1024 // callers waiting for such a call

@@ -22,6 +22,7 @@ import (
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/caveats/attest"
 	"github.com/writ-dev/writ/caveats/attest/holder"
+	"github.com/writ-dev/writ/internal/approval"
 )
 
 // OwnLocation is the location of caveats that the authority itself discharges.
@@ -208,7 +209,13 @@ func (w *Wallet) Watch(ctx context.Context, t *capability.Token, each func(*capa
 	if err != nil {
 		return err
 	}
-	root, _ := t.Root()
+	root, approvals, _, err := approval.Split(t)
+	if err == nil {
+		root, err = root.WithDischarges(approvals...) // a TPM cannot renew these
+	}
+	if err != nil {
+		return err
+	}
 	whole, ends, err := w.Discharge(ctx, root)
 	if err != nil {
 		return err

@@ -342,3 +342,6 @@ func (o *OpenedCaveat) seal(conditions []string) string {
 	text := h.Seal(&key, &sig)
 	return wire.SealPrefix + string(text[:])
 }
+
+// BindingMAC returns the MAC that verify.Unapproved.Sign returns at a service with this key.
+func BindingMAC(key *capability.RootKey, binding []byte) []byte { return wire.BindingMAC(key, binding) }

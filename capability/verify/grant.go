@@ -203,6 +203,8 @@ type Clearance struct {
 	budgets  [MaxBudgets]counted
 	counts   int // number of budgets in use
 	reserved []reservation
+
+	unapproved []string // see NeedApproval
 }
 
 func (cl *Clearance) reset() {

@@ -26,8 +26,8 @@ type Request struct {
 	// caller may use, such as a protocol's handshake, and to refuse strangers before
 	// reading a call.
 	AnyCall bool
-	// AnyArguments makes argument caveats hold. Use it with DryRun, to decide which calls
-	// to offer to a caller before their arguments are known.
+	// AnyArguments makes argument and unapproved caveats hold. Use it with DryRun, to decide
+	// which calls to offer to a caller before their arguments are known.
 	AnyArguments bool
 	// Genuine, if set, is called once the token's MACs have been verified. The
 	// remaining checks run under the context that it returns.

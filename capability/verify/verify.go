@@ -298,6 +298,9 @@ func (v *Verifier) clear(cl *Clearance, dry bool) error {
 		}
 		waited = true
 	}
+	if cl.unapproved != nil {
+		return &Unapproved{Token: g.id.Identifier(), Branch: g.branchAt(g.points() - 1), Conditions: cl.unapproved, verifier: v}
+	}
 	if !dry && (cl.counts > 0 || cl.later[StageRate-StageHolder] != 0) {
 		blocked, err := v.consume(cl, mark)
 		if err != nil {

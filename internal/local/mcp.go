@@ -1,9 +1,11 @@
 package local
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"io"
 	"net"
 	"net/http"
@@ -13,6 +15,7 @@ import (
 
 	"github.com/writ-dev/writ/caveats/pop"
 	"github.com/writ-dev/writ/guard/gateway/description"
+	"github.com/writ-dev/writ/internal/approval"
 )
 
 // proofsPath takes a POST with the parameters upstream, method and path. It answers with a token
@@ -29,18 +32,46 @@ func (s *Side) serveProof(w http.ResponseWriter, r *http.Request, b *branch) {
 		refuse(w, r, http.StatusForbidden, "host_denied", "this run has no MCP server of that name that speaks stdio")
 		return
 	}
+	var in refused
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxMessage)).Decode(&in); err != nil && !errors.Is(err, io.EOF) {
+		refuse(w, r, http.StatusBadRequest, "bad_request", "the body must be empty, or have a token and a binding")
+		return
+	}
 	var proof string
-	token, err := b.run.Token(r.Context(), b.upstreams[i].Audience)
+	token, err := b.tokenAfter(r.Context(), b.upstreams[i].Audience, in)
 	if err == nil {
 		to := url.URL{Scheme: "https", Host: description.WrappedHost, Path: q.Get("path")}
-		proof, err = b.run.Signer().Prove(r.Context(), pop.Call{Method: q.Get("method"), URI: to.String(), Token: token.Text})
+		proof, err = b.run.Signer().Prove(r.Context(), pop.Call{Method: q.Get("method"), URI: to.String(), Token: token})
 	}
 	if err != nil {
 		status, code := failureOf(err)
 		refuse(w, r, status, code, "the run gets no token: "+err.Error())
 		return
 	}
-	_ = json.NewEncoder(w).Encode(proved{token.Text, proof})
+	_ = json.NewEncoder(w).Encode(proved{token, proof})
+}
+
+// refused names a call that needs an approval. It is empty for a first attempt.
+type refused struct {
+	Token   string
+	Binding string
+}
+
+// tokenAfter returns the token for the next attempt of a call. It waits for the call's approval.
+func (b *branch) tokenAfter(ctx context.Context, audience string, call refused) (string, error) {
+	token, err := b.run.Token(ctx, audience)
+	// The run's key must not prove another branch's token. After a renewal, the caller tries again.
+	if err == nil && call.Binding != "" && call.Token == token.Text {
+		var approved string
+		if approved, err = b.run.Approve(ctx, audience, token.Text, call.Binding); err != nil || approved != "" {
+			return approved, err
+		}
+		token, err = b.run.Token(ctx, audience)
+	}
+	if err != nil {
+		return "", err
+	}
+	return token.Text, nil
 }
 
 type roundTripper func(*http.Request) (*http.Response, error)
@@ -63,11 +94,13 @@ func (b *Branch) Transport() http.RoundTripper {
 // description.WrappedHost. If the local side refuses, its refusal is the answer.
 func (b *Branch) WrapTransport(upstream string, base http.RoundTripper) http.RoundTripper {
 	side := &http.Transport{IdleConnTimeout: time.Minute}
-	return roundTripper(func(r *http.Request) (*http.Response, error) {
+	send := func(r *http.Request, last *refused) (*http.Response, error) {
+		body, _ := json.Marshal(last)
 		q := url.Values{"upstream": {upstream}, "method": {r.Method}, "path": {r.URL.Path}}
 		ask := http.Request{
 			Method: http.MethodPost, URL: &url.URL{Scheme: "http", Host: b.addr.String(), Path: proofsPath, RawQuery: q.Encode()},
 			Header: http.Header{"Authorization": {"Bearer " + b.joined.Password}},
+			Body:   io.NopCloser(bytes.NewReader(body)), ContentLength: int64(len(body)),
 		}
 		resp, err := side.RoundTrip(ask.WithContext(r.Context()))
 		if err != nil || resp.StatusCode != http.StatusOK {
@@ -81,7 +114,14 @@ func (b *Branch) WrapTransport(upstream string, base http.RoundTripper) http.Rou
 		r = r.Clone(r.Context())
 		r.Header.Set("Authorization", pop.Header+" "+p.Token)
 		r.Header.Set(pop.Header, p.Proof)
+		last.Token = p.Token
 		return base.RoundTrip(r)
+	}
+	return roundTripper(func(r *http.Request) (*http.Response, error) {
+		var last refused // the local side waits for the approval when it gets the binding
+		return approval.Repeat(r,
+			func(r *http.Request, _ string) (*http.Response, error) { return send(r, &last) },
+			func(binding string) (string, error) { last.Binding = binding; return "", nil })
 	})
 }
 

@@ -75,3 +75,8 @@ func (c *Client) Report(ctx context.Context, audience string, b *report.Batch) e
 	_, err = client.Do[struct{}](ctx, c.Client, k)
 	return err
 }
+
+// SignBinding asks for the MAC of a binding.
+func (c *Client) SignBinding(ctx context.Context, r api.BindingRequest) (*api.BindingResponse, error) {
+	return client.Do[api.BindingResponse](ctx, c.Client, ask("/v1/bindings", r))
+}

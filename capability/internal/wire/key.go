@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"crypto/hkdf"
 	"crypto/hmac"
 	"crypto/sha256"
 	"crypto/subtle"
@@ -43,3 +44,15 @@ func Secret(k *RootKey) *[32]byte { return &k.secret }
 
 // Chain returns the first key of the chains that k signs.
 func Chain(k *RootKey) *[32]byte { return &k.derived }
+
+// BindingMAC returns the MAC of a service's statement about a call that needs an approval. Its key
+// is derived from k, so the MAC is worthless in a token.
+func BindingMAC(k *RootKey, binding []byte) []byte {
+	key, err := hkdf.Key(sha256.New, k.secret[:], nil, "writ/v1/approval", sha256.Size)
+	if err != nil {
+		panic(err) // the lengths are constant
+	}
+	m := hmac.New(sha256.New, key)
+	m.Write(binding)
+	return m.Sum(nil)
+}

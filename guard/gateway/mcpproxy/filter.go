@@ -328,7 +328,7 @@ func (x *exchange) hide(result object) (err error) {
 			if refused != nil && capability.CodeOf(refused).Status() != http.StatusForbidden {
 				err = refused // an empty list would look like the truth, and clients keep lists
 			}
-			return refused != nil
+			return refused != nil && capability.CodeOf(refused) != capability.CodeApprovalRequired
 		}))
 	}
 	return err
