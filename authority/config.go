@@ -13,6 +13,7 @@ import (
 	"github.com/writ-dev/writ/authority/internal/keyring"
 	"github.com/writ-dev/writ/authority/internal/peers"
 	"github.com/writ-dev/writ/authority/seal"
+	"github.com/writ-dev/writ/authority/webhook"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/minter"
 	"github.com/writ-dev/writ/raftstore"
@@ -97,6 +98,8 @@ type Config struct {
 	// PublicURL is the address of the listener for browsers and OAuth clients, without a path.
 	// All nodes have the same one. Empty: nobody signs in.
 	PublicURL string
+	// ApprovalWebhook gets a link to each request for approval. It may be nil.
+	ApprovalWebhook *webhook.Sender
 
 	// Version is the program's version, as Status reports it. Optional.
 	Version string

@@ -75,8 +75,8 @@ func (m *minting) setGrant(req *api.GrantRequest) (string, error) {
 		}
 	}
 	g := &state.GrantRecord{Audiences: req.Audiences, Single: req.Single}
-	if len(req.ThirdParty) > 0 {
-		if g.ThirdParty, err = json.Marshal(req.ThirdParty); err != nil {
+	if shown := withoutApprovals(req.ThirdParty); len(shown) > 0 {
+		if g.ThirdParty, err = json.Marshal(shown); err != nil {
 			return "", invalid("third_party")
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/writ-dev/writ/capability/minter"
 	"github.com/writ-dev/writ/capability/verify"
 	"github.com/writ-dev/writ/caveats"
+	"github.com/writ-dev/writ/internal/approval"
 )
 
 // DefaultTTL is the lifetime of a token if the request gives none.
@@ -78,10 +79,19 @@ func (a *Authority) mint(m *minting, at propose.Time) (*state.TokenRecord, []str
 	if m.notPast != 0 {
 		r.NotAfter = min(r.NotAfter, m.notPast)
 	}
+	approvals, err := a.addApprovals(&r)
+	if err != nil {
+		return nil, nil, err
+	}
+	all := append(slices.Clip(m.caveats), approvals...)
+	carried := all
+	if len(r.Grant) > 0 {
+		carried = m.caveats // only its tokens wait for people
+	}
 	t, err := minter.Mint(key, capability.Identifier{
 		Epoch: r.Epoch, Generation: r.Generation, ID: r.ID, NotAfter: time.UnixMilli(r.NotAfter),
 		Audience: r.Audience, Subject: r.Subject,
-	}, m.caveats...)
+	}, carried...)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -90,7 +100,7 @@ func (a *Authority) mint(m *minting, at propose.Time) (*state.TokenRecord, []str
 	if len(r.Unsigned) > maxIssued {
 		return nil, nil, &api.Error{Code: capability.CodeTooLarge, Detail: fmt.Sprintf("the token would be larger than %d bytes", maxIssued)}
 	}
-	return &r, words(m.caveats), nil
+	return &r, words(all), nil
 }
 
 // boundGood refuses to mint for a revoked device or holder key. A revocation ends when the
@@ -139,6 +149,12 @@ func (a *Authority) response(r *state.TokenRecord, m *minting) (*api.TokenRespon
 		}
 		if t, err = minter.Remint(key, r.Unsigned); err != nil {
 			return nil, &api.Error{Code: api.CodeInternal, Err: err}
+		}
+	}
+	if len(r.Approvals) > 0 && len(r.Grant) == 0 {
+		var err error
+		if t, err = a.approvals.Complete(t, r); err != nil {
+			return nil, serviceError(err)
 		}
 	}
 	return &api.TokenResponse{
@@ -387,6 +403,12 @@ func (a *Authority) addThirdParties(m *minting, asked []api.ThirdPartyRequest) e
 		if req.Condition == "" || len(req.Condition) > state.MaxText {
 			return invalid("third-party condition: 1 to 500 bytes")
 		}
+		if isApproval(req) {
+			if err := m.demandApproval(req.Condition); err != nil {
+				return err
+			}
+			continue
+		}
 		tp := &minter.ThirdParty{Condition: req.Condition, AnyMachine: req.AnyMachine}
 		if req.Holder != "" {
 			k, err := capability.ParseHolderKey(req.Holder)
@@ -433,6 +455,8 @@ func inherited(in *capability.Inspection, nextHop bool) (conditions []string, en
 			return nil, 0, err
 		}
 		switch {
+		case word == approval.Unapproved:
+			continue // see addApprovals
 		case word == "branch" || word == "bound" || word == "declare", nextHop && (word == "holder" || word == "request"):
 			continue
 		case !l.owned && (l.isBudget() || !nextHop && l.word == "max-rate"):

@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/writ-dev/writ/authority/approvals"
 	"github.com/writ-dev/writ/authority/audit"
 	"github.com/writ-dev/writ/authority/internal/datadir"
 	"github.com/writ-dev/writ/authority/internal/keyring"
@@ -58,6 +59,8 @@ type Authority struct {
 	recalls     *recalls
 	unseen      unseen
 	trust       atomic.Pointer[parsedTrust]
+	approvals   *approvals.Desk
+	asks        allowances // for approvals
 	exchanges   allowances
 	leases      allowances
 	issuers     issuerVerifiers
@@ -392,6 +395,7 @@ func (a *Authority) start(ctx context.Context) error {
 		Store: a.machine, Dir: a.cfg.Dir, Log: a.cfg.Logger, Lax: a.cfg.LaxPolicy, Program: a.cfg.PolicyProgram,
 		HasRoom: func() bool { return a.proposer.Space() == propose.SpaceAll },
 	})
+	a.approvals = approvals.New(approvalNode{a}, a.machine)
 	a.fresh = quorum.NewReads(quorum.ReadsConfig{
 		Quorum: a.store.ReadIndex, Through: a.machine.Through, Boot: a.cfg.Boot,
 		Bound: time.Duration(a.machine.Cluster().BoundMillis) * time.Millisecond,
@@ -409,6 +413,7 @@ func (a *Authority) start(ctx context.Context) error {
 	if err := a.startUses(running); err != nil {
 		return err
 	}
+	a.work.Go(func() { a.approvals.Run(running, a.cfg.ApprovalWebhook, a.cfg.Logger) })
 	a.work.Go(func() { a.fresh.Run(running) })
 	a.work.Go(func() { a.drive(running) })
 	if a.cfg.Faults == nil { // in a simulation, time stands still while a real socket waits

@@ -82,6 +82,7 @@ func (a *Authority) policyInput(c Call, m *minting) (*policy.Input, error) {
 		ttl = min(ttl, time.Duration(m.notPast-a.now()+999)*time.Millisecond)
 	}
 	in.Request = policy.Request{Audience: r.Audience, Subject: r.Subject, TTLSeconds: int64(ttl / time.Second)}
+	in.Request.Require = slices.Clone(r.Approvals)
 	for _, caveat := range m.caveats {
 		if caveat.ThirdParty == nil {
 			in.Request.Conditions = append(in.Request.Conditions, caveat.Condition)

@@ -25,9 +25,9 @@ func TestVocabularyIsListedEverywhere(t *testing.T) {
 	for _, list := range []struct{ file, form, without string }{
 		{"doc.go", `"%s" `, ""}, // the grammar
 		{"../docs/caveats.md", "`%s", ""},
-		{"../cmd/writ/topics.go", "\n  %s", "bound declare agent"},
-		{"../cmd/writ/completion.go", `"%s"`, "request bound declare agent ext:"},
-		{"../authority/server/permissions.go", `"%s"`, "argument service max-calls max-units request bound declare log when for agent ext:"}, // no call to the authority meets these
+		{"../cmd/writ/topics.go", "\n  %s", "bound declare unapproved agent"},
+		{"../cmd/writ/completion.go", `"%s"`, "request bound declare unapproved agent ext:"},
+		{"../authority/server/permissions.go", `"%s"`, "argument service max-calls max-units request bound declare unapproved log when for agent ext:"}, // no call to the authority meets these
 	} {
 		text, err := os.ReadFile(list.file)
 		if err != nil {
@@ -59,7 +59,7 @@ func TestVocabularyExamples(t *testing.T) {
 			}
 		}
 		err := Validate(u.Example)
-		if onlyDischarge := u.Condition == "bound" || u.Condition == "declare"; (err != nil) != onlyDischarge {
+		if onlyDischarge := u.Condition == "bound" || u.Condition == "declare" || u.Condition == "unapproved"; (err != nil) != onlyDischarge {
 			t.Errorf("%s: %v", u.Example, err)
 		}
 		if strings.Contains(Describe(u.Example), "every verifier refuses") {

@@ -33,6 +33,7 @@ type Need struct {
 	ACR, AMR     []string      `json:",omitempty"` // one of each
 	SecondFactor bool          `json:",omitempty"` // as the issuer's settings define it
 	MaxAge       time.Duration `json:",omitempty"` // since the provider last checked the person
+	After        int64         `json:",omitempty"` // the provider must have checked the person then or later, Unix seconds
 	Return       string        `json:",omitempty"` // path and query after signing in; default: those of this GET
 }
 
@@ -56,6 +57,8 @@ func (n *Need) missing(issuer *trust.Issuer, id *trust.Identity, now time.Time) 
 		return "the level (acr) " + strings.Join(n.ACR, " or ")
 	case len(n.AMR) > 0 && !slices.ContainsFunc(n.AMR, func(m string) bool { return slices.Contains(id.AMR, m) }):
 		return "the method (amr) " + strings.Join(n.AMR, " or ")
+	case id.AuthTime < n.After:
+		return "a new sign-in (auth_time)"
 	case n.MaxAge != 0 && now.Sub(time.Unix(id.AuthTime, 0)) > n.MaxAge:
 		return "a sign-in (auth_time) within the last " + n.MaxAge.Round(time.Second).String()
 	}

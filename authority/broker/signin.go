@@ -117,6 +117,10 @@ func (n *Need) demands(issuer *trust.Issuer) url.Values {
 	if n.MaxAge != 0 { // the other half is the person's time to read the page
 		q.Set("max_age", strconv.Itoa(max(0, int(n.MaxAge/time.Second/2))))
 	}
+	if n.After != 0 {
+		q.Set("prompt", "login")
+		q.Set("max_age", "0")
+	}
 	return q
 }
 

@@ -120,6 +120,11 @@ func New(cfg Config) (*Service, error) {
 // Public returns the key for encrypting caveats.
 func (s *Service) Public() minter.DischargerPublicKey { return s.cfg.Key.Public() }
 
+// OpenCaveat opens a caveat id that people answer. Errors: capability.CodeDischargeInvalid.
+func (s *Service) OpenCaveat(id []byte) (*minter.OpenedCaveat, error) {
+	return s.cfg.Key.OpenCaveat(id)
+}
+
 // enter waits for a place to compute. Anyone can start a challenge, so half of the
 // processors are reserved for the authority's other work.
 func (s *Service) enter(ctx context.Context) error {

@@ -77,6 +77,7 @@ var statusOf = map[api.Code]int{
 	api.CodePolicyChanged:  http.StatusServiceUnavailable,
 	api.CodeSignIn:         http.StatusForbidden,
 	api.CodeAttestation:    http.StatusForbidden,
+	api.CodeNotApprover:    http.StatusForbidden,
 	api.CodeChallenge:      http.StatusConflict,
 
 	capability.CodeUnavailable:      http.StatusServiceUnavailable,

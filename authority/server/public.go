@@ -16,6 +16,7 @@ import (
 	"github.com/writ-dev/writ/authority"
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/broker"
+	"github.com/writ-dev/writ/authority/broker/approvalpage"
 )
 
 // The public listener has its own connections, memory and forwarding lane. So a flood of it takes
@@ -39,6 +40,8 @@ func (s *Server) mount() {
 		}
 		return 0
 	}))
+	approvalpage.Mount(b)
+	s.measureApprovals()
 	s.broker, s.public = b, newRoom(publicMemory, aQuarter(publicMemory), true)
 }
 

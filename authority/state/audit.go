@@ -70,6 +70,9 @@ type auditRecord struct {
 
 	Decision json.RawMessage `json:"decision,omitempty"` // of the policy: a policy.Verdict
 
+	Approval string `json:"approval,omitempty"` // id of a request for approval
+	Status   string `json:"status,omitempty"`   // of that request, afterwards
+
 	// People and workloads.
 	Act      []string `json:"act,omitempty"` // the agents that act for the subject, first to last
 	Role     string   `json:"role,omitempty"`

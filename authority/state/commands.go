@@ -55,6 +55,12 @@ const (
 	// Grants: 60 to 69.
 	KindExchange Kind = 60
 
+	// Approvals: 115 to 124.
+	KindAskApproval    Kind = 115
+	KindDecideApproval Kind = 116
+	KindUseApprovals   Kind = 117
+	KindRevokeApproval Kind = 118
+
 	// Secrets: 80 to 89.
 	KindPutSecret        Kind = 80
 	KindRemoveSecret     Kind = 81
@@ -110,6 +116,10 @@ var kinds = [...]kind{
 	KindAttestFailed:      returns((*applier).attestFailed),
 	KindForgetUses:        remembers((*applier).forgetUses),
 	KindForgetDevice:      remembers((*applier).forgetDevice),
+	KindAskApproval:       returns((*applier).askApproval),
+	KindDecideApproval:    remembers((*applier).decideApproval),
+	KindUseApprovals:      returns((*applier).useApprovals),
+	KindRevokeApproval:    returns((*applier).revokeApproval),
 	KindPutSecret:         remembers((*applier).putSecret),
 	KindRemoveSecret:      remembers((*applier).removeSecret),
 	KindTakeTurn:          returns((*applier).takeTurn),

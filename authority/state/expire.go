@@ -74,6 +74,7 @@ func (a *applier) expire(h *Header, b *Expire) (*ExpireResult, error) {
 		}
 	}
 	a.expireUsed(b.T)
+	a.deleteApprovals(endedApprovals(a.w.tx, b.T))
 	a.expireChallenges(b.T)
 	a.expireJoinTokens(b.T)
 	keys := a.expireKeys(b.T)
@@ -148,6 +149,7 @@ func dueOnFile(tx *bolt.Tx, t int64) (due bool) {
 			due = due || r.Expires < t
 		})
 	}
+	due = due || len(endedApprovals(tx, t)) > 0
 	// Requests and challenges are sorted by the time when they end.
 	if k, _ := tx.Bucket(bucketRequests).Cursor().First(); k != nil && requestEnded(k, t) {
 		return true

@@ -104,6 +104,7 @@ func (a *applier) beginIncarnation(h *Header, incarnation uint64, origin string,
 	a.flushAudit()
 	a.meta.Incarnation, a.meta.Origin = incarnation, origin
 	a.suspendTrust()
+	a.deleteApprovals(readApprovals(a.w.tx, nil)) // a backup may lack their uses and revocations
 	a.meta.ClusterKey++
 	a.meta.Revived, a.meta.MinStamp = h.Stamp, h.Stamp+1
 	a.edge = audit.Edge{}

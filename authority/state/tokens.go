@@ -39,7 +39,7 @@ func (h *Header) inWindow() bool {
 // Revokes reports whether a command only revokes. No clock, of a node or of a caller, may delay
 // such a command.
 func Revokes(k Kind) bool {
-	return k == KindRevoke || k == KindReach || k == KindRemoveService || k == KindDisableAgent
+	return k == KindRevoke || k == KindReach || k == KindRemoveService || k == KindDisableAgent || k == KindRevokeApproval
 }
 
 // earlier returns the earlier result of the same request, if there is one.
@@ -129,6 +129,8 @@ type TokenRecord struct {
 	Source    capability.TokenID `cbor:"26,keyasint,omitzero"`  // the ancestor that has the Admission
 
 	Decision []byte `cbor:"34,keyasint,omitempty"` // of the policy: see checkDecision
+	// Approvals are the conditions that people discharge. A grant only passes them on to its tokens.
+	Approvals []string `cbor:"37,keyasint,omitempty"`
 }
 
 // Parent identifies the token from which another was derived.

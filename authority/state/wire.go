@@ -485,6 +485,9 @@ func (t *TokenRecord) appendTo(b []byte) []byte {
 	if len(t.Decision) != 0 {
 		m.bytes(34, t.Decision)
 	}
+	if len(t.Approvals) != 0 {
+		m.texts(37, t.Approvals)
+	}
 	return m.b
 }
 
@@ -580,6 +583,10 @@ func (t *TokenRecord) readFrom(r *reader) {
 	if f.has(34) {
 		t.Decision = r.bytes()
 		f.some(len(t.Decision) != 0)
+	}
+	if f.has(37) {
+		t.Approvals = r.texts()
+		f.some(len(t.Approvals) != 0)
 	}
 	f.close()
 }

@@ -61,6 +61,8 @@ type config struct {
 	PublicKey     string `toml:"public_key"`
 	ClientSecrets string `toml:"client_secrets"`
 
+	ApprovalWebhook string `toml:"approval_webhook"`
+
 	Dischargers []configDischarger `toml:"discharger"`
 
 	laxPolicy bool // set by writ dev and the background process
@@ -142,6 +144,7 @@ var settings = []setting{
 	{"public_listen", "`HOST:PORT` for browsers and OAuth clients", text(func(c *config) *string { return &c.PublicListen })},
 	{"public_cert", "`file` with the certificate chain for public_url; read again when it changes", text(func(c *config) *string { return &c.PublicCert })},
 	{"public_key", "`file` with that certificate's private key", text(func(c *config) *string { return &c.PublicKey })},
+	{"approval_webhook", "`file` with the URL that gets a link to each request for approval, and in its next line the secret", text(func(c *config) *string { return &c.ApprovalWebhook })},
 	{"client_secrets", "`directory` with the client secret of each identity provider that demands one", text(func(c *config) *string { return &c.ClientSecrets })},
 	{"metrics_listen", "`HOST:PORT` to move /metrics to, in plain HTTP", text(func(c *config) *string { return &c.MetricsListen })},
 	{"max_connections", "how many connections to the API are open at a time", count(func(c *config) *int { return &c.MaxConnections })},

@@ -32,6 +32,7 @@ type grantNewOptions struct {
 	ttl         time.Duration
 	onExchange  []string
 	attested    attestedFlags
+	approvals   approvedFlag
 	holder, out string
 	newKey      string
 }
@@ -66,6 +67,7 @@ The grant ends with the credential that issues it, unless that is the root token
 	f.StringArrayVar(&o.onExchange, "exchange-caveat", nil, "a `condition` of each exchange: client-ip, max-rate, time-after or device")
 	f.BoolVar(&o.request.Single, "single", false, "a new run ends the run before it, so that a thief is noticed")
 	o.attested.add(cmd)
+	o.approvals.add(cmd)
 	f.StringVar(&o.out, "out", "", "write the grant to this new `file`, mode 0600")
 	completeCaveats(cmd)
 	return cmd
@@ -101,6 +103,7 @@ func (o *grantNewOptions) complete(a *app, cmd *cobra.Command) (err error) {
 	if tp != nil {
 		r.ThirdParty = []api.ThirdPartyRequest{*tp}
 	}
+	r.ThirdParty = append(r.ThirdParty, o.approvals.requests()...)
 	return err
 }
 

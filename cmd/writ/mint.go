@@ -21,6 +21,7 @@ type mintOptions struct {
 	thirdParty []string
 	anyMachine bool
 	attested   attestedFlags
+	approvals  approvedFlag
 	requestID  string
 	out        string
 }
@@ -53,6 +54,7 @@ Owner and purpose are required: whoever finds the token must learn whom to ask.`
 	f.StringArrayVar(&o.thirdParty, "third-party", nil, "`DISCHARGER=CONDITION` that someone else must agree to; repeat it for more")
 	f.BoolVar(&o.anyMachine, "any-machine", false, "third-party attestations may come from any machine")
 	o.attested.add(cmd)
+	o.approvals.add(cmd)
 	f.StringVar(&o.agent.Name, "agent", "", "`name` of the agent, for the record")
 	f.StringVar(&o.agent.Version, "agent-version", "", "`version` of the agent, for the record")
 	f.StringVar(&o.agent.Host, "agent-host", "", "`host` of the agent, for the record")
@@ -97,6 +99,7 @@ func (a *app) mint(cmd *cobra.Command, o *mintOptions) error {
 	if tp != nil {
 		r.ThirdParty = append(r.ThirdParty, *tp)
 	}
+	r.ThirdParty = append(r.ThirdParty, o.approvals.requests()...)
 	if o.agent != (api.Agent{}) {
 		r.Agent = &o.agent
 	}

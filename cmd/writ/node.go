@@ -124,11 +124,16 @@ func openMember(ctx context.Context, c *config, log *slog.Logger, form bool, api
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(collectAt)
 	}
+	hook, err := c.approvalWebhook()
+	if err != nil {
+		return nil, err
+	}
 	n := &node{fatal: make(chan error, 1), log: log, limits: c.limits(), clientSecrets: c.ClientSecrets}
 	cfg := authority.Config{
 		Dir: c.DataDir, NodeID: c.Node, KeyFile: c.NodeKey, Passphrase: c.passphrase(), Protector: protector(c.NodeKeyTPM),
 		Bootstrap: form, Recovery: c.Recovery, Bound: time.Duration(c.Bound), RotateEvery: time.Duration(c.RotateEvery),
 		Dischargers: dischargers, Hosts: c.Hosts, Version: version().Version, LaxPolicy: c.laxPolicy, PublicURL: c.PublicURL,
+		ApprovalWebhook: hook,
 		OnFatal: func(err error) {
 			select {
 			case n.fatal <- err:

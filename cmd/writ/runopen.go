@@ -33,6 +33,7 @@ const (
 type runFlags struct {
 	grantOptions
 	caveats []string
+	reason  string
 	ttl     time.Duration
 }
 
@@ -40,6 +41,7 @@ func (o *runFlags) add(cmd *cobra.Command) {
 	o.flags(cmd)
 	f := cmd.Flags()
 	f.StringArrayVarP(&o.caveats, "caveat", "c", nil, "a `condition` on each call; repeat it for more (writ help caveats)")
+	f.StringVar(&o.reason, "reason", "", "`text` that tells approvers why the program works")
 	f.DurationVar(&o.ttl, "ttl", 0, "end the access after this `time` (default: with the grant; without one, 24h)")
 	f.StringVar(&o.tpm.version, "agent-version", "", "`version` of the program, for the record (default writ's own)")
 }
@@ -83,6 +85,7 @@ func (a *app) openRun(ctx context.Context, o *runFlags, audiences []string, path
 	a.atEnd = append(a.atEnd, release)
 	cfg.Audiences = slices.Compact(slices.Sorted(slices.Values(audiences)))
 	cfg.Caveats, cfg.Lifetime = grant.For(cfg.Audiences, o.caveats...), o.ttl
+	cfg.Reason, cfg.Waiting = o.reason, a.sayWaiting()
 	var ends []func(context.Context) error
 	a.atEnd = append(a.atEnd, func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), revokeWait)

@@ -304,5 +304,6 @@ var refusals = map[capability.Code]string{
 	capability.CodeDischargeInvalid:  "a discharge does not verify, is not bound to it, or belongs to nothing",
 	capability.CodeUnknownCaveat:     "a condition is not known, and what is not known denies",
 	capability.CodeObligation:        "it obliges the service to something that it does not honor (--honor)",
+	capability.CodeApprovalRequired:  "people must approve this call first",
 	capability.CodeNotForwardable:    "it is bound to another hop",
 }

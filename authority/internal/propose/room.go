@@ -105,7 +105,7 @@ func (p *Proposer) registryHasShare(o state.Origin) bool {
 // mayUseReserve reports whether a change is a revocation by an operator, or frees space.
 func mayUseReserve(h *state.Header) bool {
 	switch h.Kind {
-	case state.KindRevoke, state.KindRemoveService, state.KindRemoveMember, state.KindRemoveCompromised, state.KindRemoveSecret, state.KindRemovePoolMember,
+	case state.KindRevoke, state.KindRevokeApproval, state.KindRemoveService, state.KindRemoveMember, state.KindRemoveCompromised, state.KindRemoveSecret, state.KindRemovePoolMember,
 		state.KindDisableAgent:
 		return h.Actor.Audience == api.AdminAudience || h.Actor.Name == state.SystemActor
 	case state.KindIssue:
