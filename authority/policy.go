@@ -239,7 +239,7 @@ func (a *Authority) judgeDischarge(ctx context.Context, token capability.TokenID
 			}
 		}
 		for _, r := range d.Require {
-			if r != condition && r != policy.RequireHolder {
+			if r != condition && r != policy.RequireHolder && !slices.Contains(in.Request.Require, r) {
 				return fmt.Errorf("a discharge cannot demand %q", r)
 			}
 		}
@@ -256,6 +256,7 @@ func (a *Authority) describeToken(in *policy.Input, r *state.TokenRecord) error 
 	in.Caller, in.Request.Audience, in.Request.Subject = r.Subject, r.Audience, r.Subject
 	in.Request.Conditions = append(except(info.Caveats, "third-party"), in.Request.Conditions...)
 	in.Evidence.Holder = cmp.Or(in.Evidence.Holder, cmp.Or(r.Holders...))
+	in.Request.Require = r.Approvals
 	if info.Grant != nil {
 		in.Request.Audiences = info.Grant.Audiences
 	}

@@ -477,9 +477,9 @@ func (k *Checker) checkRequest(cl *verify.Clearance, c verify.Caveat, w *words) 
 	if !ok {
 		return unknown(c)
 	}
-	// A discharger's request is accepted once, whatever its method. The cache then remembers the
+	// A request in a discharge is accepted once, whatever its method. The cache then remembers the
 	// discharge until its own time: two approvals allow two equal calls.
-	single := c.Discharge && c.Issued && want.timed
+	single := c.Discharge && want.timed
 	key, ends := want.hash, cl.BeginsBy()
 	if single {
 		point := cl.Branch(c)

@@ -7,7 +7,7 @@ import "github.com/writ-dev/writ/capability/verify"
 func checkUnapproved(cl *verify.Clearance, c verify.Caveat, w *words) error {
 	req := cl.Request()
 	named, ok := parseUnapproved(w, req)
-	if !ok || !c.Discharge || !c.Issued {
+	if !ok || !c.Discharge {
 		return unknown(c)
 	}
 	if named && !req.AnyCall && !req.AnyArguments {
