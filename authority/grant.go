@@ -136,11 +136,17 @@ func (m *minting) endBy(conditions []string) {
 // server has verified the grant and its proof, for the audience in the request. from is the
 // caller's address, for the record.
 func (a *Authority) Exchange(ctx context.Context, c Call, from netip.Addr, req *api.GrantExchangeRequest) (*api.GrantExchangeResponse, error) {
+	return a.exchange(ctx, c, from, req, policy.FlowExchange, capability.TokenID{})
+}
+
+// exchange also spends a rotating refresh token, unless spends is zero.
+func (a *Authority) exchange(ctx context.Context, c Call, from netip.Addr, req *api.GrantExchangeRequest, flow string, spends capability.TokenID) (*api.GrantExchangeResponse, error) {
 	arrived := a.now()
 	m, grant, err := a.prepareExchange(c, req)
 	if err != nil {
 		return nil, err
 	}
+	m.input.Origin.Flow, m.record.Refreshes = flow, spends
 	o := a.machine.Origin(c.Token)
 	if wait := a.exchanges.take(o.Payer, o.Run, m.size(), 0, a.cfg.Boot()); wait > 0 {
 		return nil, &api.Error{
@@ -209,7 +215,6 @@ func newExchange(parent *state.TokenRecord, req *api.GrantExchangeRequest) (m *m
 	m = &minting{kind: state.KindExchange, record: state.TokenRecord{
 		Audience: req.Audience, Subject: parent.Subject, Owner: parent.Owner, Purpose: parent.Purpose, Auditor: parent.Auditor, Agent: parent.Agent,
 	}}
-	m.input.Origin.Flow = policy.FlowExchange
 	if m.ttl, err = ttl(cmp.Or(req.TTLSeconds, int64(most/time.Second)), run); err != nil {
 		return nil, err
 	}

@@ -22,6 +22,9 @@ type IntrospectResponse struct {
 	TokenType string `json:"token_type,omitempty"`
 	Subject   string `json:"sub,omitempty"`
 	Act       *Act   `json:"act,omitempty"`
+	Scope     string `json:"scope,omitempty"` // its actions; other caveats limit it too
+	Client    string `json:"client_id,omitempty"`
+	Issuer    string `json:"iss,omitempty"`
 	Audience  string `json:"aud,omitempty"`
 	ID        string `json:"jti,omitempty"`
 	Issued    int64  `json:"iat,omitempty"` // Unix seconds
@@ -46,9 +49,11 @@ type ExchangeRequest struct {
 // ExchangeResponse is the response of RFC 8693.
 type ExchangeResponse struct {
 	AccessToken     string `json:"access_token"` // text form; a credential
-	IssuedTokenType string `json:"issued_token_type"`
+	IssuedTokenType string `json:"issued_token_type,omitempty"`
 	TokenType       string `json:"token_type"`
-	ExpiresIn       int64  `json:"expires_in"` // seconds
+	ExpiresIn       int64  `json:"expires_in"`      // seconds
+	Scope           string `json:"scope,omitempty"` // its actions; empty: all
+	RefreshToken    string `json:"refresh_token,omitempty"`
 }
 
 // OAuthMetadata is the document of RFC 8414.

@@ -112,7 +112,7 @@ func (b *Broker) API(pattern string, handle http.HandlerFunc) {
 		w.Header().Set("Access-Control-Expose-Headers", "DPoP-Nonce, Retry-After, WWW-Authenticate")
 		switch answered, err := b.atLeader(w, r); {
 		case err != nil:
-			b.logRefusal(r, err)
+			b.LogRefusal(r, err)
 			Unavailable(w, "no leader answers")
 		case !answered:
 			handle(w, r)
@@ -179,7 +179,7 @@ func Status(err error) int {
 var refusal = page.New(`<p role="alert">{{visible .Detail}}</p>{{with .Hint}}<p>{{visible .}}</p>{{end}}<p class="note">Code: <code>{{.Code}}</code></p>`)
 
 func (b *Broker) refuse(w http.ResponseWriter, r *http.Request, err error) {
-	b.logRefusal(r, err)
+	b.LogRefusal(r, err)
 	e, ok := errors.AsType[*api.Error](err)
 	if !ok {
 		e = &api.Error{Code: api.CodeInternal}
@@ -194,7 +194,8 @@ func (b *Broker) refuse(w http.ResponseWriter, r *http.Request, err error) {
 	}
 }
 
-func (b *Broker) logRefusal(r *http.Request, err error) {
+// LogRefusal logs the reason of a refusal, at a bounded rate.
+func (b *Broker) LogRefusal(r *http.Request, err error) {
 	level := slog.LevelInfo
 	if Status(err) >= http.StatusInternalServerError {
 		level = slog.LevelWarn

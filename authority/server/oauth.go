@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/broker/oauth"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/verify"
 	"github.com/writ-dev/writ/caveats"
@@ -89,20 +90,18 @@ func introspect(x *exchange, r *api.IntrospectRequest) (*api.IntrospectResponse,
 	if err != nil {
 		return nil, err
 	}
+	var client string
+	if person, _ := x.s.a.Identity(g.ID()); person != nil {
+		client = person.Client
+	}
 	return &api.IntrospectResponse{
 		Active: true, Act: api.ActOf(info.Act), TokenType: "Bearer", Subject: g.Subject(), Audience: g.Audience(), ID: g.ID().String(),
-		Issued: g.ID().Time().Unix(), Expires: g.Ends().Unix(),
+		Issued: g.ID().Time().Unix(), Expires: g.Ends().Unix(), Scope: oauth.Scope(in), Client: client, Issuer: x.s.a.PublicURL(),
 	}, nil
 }
 
-// oauthRevoke revokes the branch of a token. An invalid token counts as revoked (RFC
-// 7009 section 2.2).
 func oauthRevoke(x *exchange, r *api.OAuthRevokeRequest) (*struct{}, error) {
-	_, err := x.s.a.RevokeSelf(x.ctx(), x.call, false, &api.SelfRevokeRequest{Token: r.Token, Reason: "revoked over OAuth"})
-	if err != nil && refuse(err).Status != http.StatusUnprocessableEntity {
-		return nil, err
-	}
-	return new(struct{}), nil
+	return new(struct{}), oauth.Revoke(x.ctx(), x.s.broker, r.Token)
 }
 
 // errGrantType is the error code for an unsupported grant type (RFC 6749 section 5.2).

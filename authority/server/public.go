@@ -17,6 +17,7 @@ import (
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/broker"
 	"github.com/writ-dev/writ/authority/broker/approvalpage"
+	"github.com/writ-dev/writ/authority/broker/oauth"
 )
 
 // The public listener has its own connections, memory and forwarding lane. So a flood of it takes
@@ -42,6 +43,8 @@ func (s *Server) mount() {
 	}))
 	approvalpage.Mount(b)
 	s.measureApprovals()
+	oauth.Mount(b)
+	b.API("POST /oauth/introspect", s.mux.ServeHTTP)
 	s.broker, s.public = b, newRoom(publicMemory, aQuarter(publicMemory), true)
 }
 

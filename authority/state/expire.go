@@ -219,6 +219,9 @@ func (a *applier) expireTokens(t int64) (tokens, leases int) {
 			a.w.deletePrefixed(bucketLessees, id[:], nil)
 			a.budgets -= a.w.deletePrefixed(bucketBudgets, id[:], nil)
 		}
+		if e.grant {
+			a.w.delete(bucketBroker, rotationKey(id))
+		}
 		a.w.delete(bucketTokens, id[:])
 		a.tokens.remove(id)
 		if p := &a.tokens.slots[parent]; parent != 0 && deletable(p) {

@@ -37,7 +37,7 @@ func (a *applier) exchange(h *Header, b *Issue) (*TokenRecord, error) {
 	if grant == nil || b.Record.Audience == api.AdminAudience && b.Record.AsGrant() == nil {
 		return nil, refuse(capability.CodeActionDenied, "only a grant is exchanged, for a token or a run grant")
 	}
-	r, err := a.issue(h, b)
+	r, err := a.refresh(h, b)
 	if err == nil && grant.Single {
 		a.endOtherRuns(h, r)
 	}

@@ -127,6 +127,7 @@ type TokenRecord struct {
 	Admission []byte             `cbor:"24,keyasint,omitempty"` // an encoded Admission, in the first record of a chain
 	Agents    []string           `cbor:"25,keyasint,omitempty"` // that act for the subject; the first is in the agent condition
 	Source    capability.TokenID `cbor:"26,keyasint,omitzero"`  // the ancestor that has the Admission
+	Refreshes capability.TokenID `cbor:"30,keyasint,omitzero"`  // the refresh token that was spent for it: see rotation
 
 	Decision []byte `cbor:"34,keyasint,omitempty"` // of the policy: see checkDecision
 	// Approvals are the conditions that people discharge. A grant only passes them on to its tokens.

@@ -482,6 +482,9 @@ func (t *TokenRecord) appendTo(b []byte) []byte {
 	if t.Source != (capability.TokenID{}) {
 		m.bytes(26, t.Source[:])
 	}
+	if t.Refreshes != (capability.TokenID{}) {
+		m.bytes(30, t.Refreshes[:])
+	}
 	if len(t.Decision) != 0 {
 		m.bytes(34, t.Decision)
 	}
@@ -579,6 +582,10 @@ func (t *TokenRecord) readFrom(r *reader) {
 	if f.has(26) {
 		r.array(t.Source[:])
 		f.some(t.Source != capability.TokenID{})
+	}
+	if f.has(30) {
+		r.array(t.Refreshes[:])
+		f.some(t.Refreshes != capability.TokenID{})
 	}
 	if f.has(34) {
 		t.Decision = r.bytes()

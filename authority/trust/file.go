@@ -33,9 +33,12 @@ type File struct {
 	Issuers   map[string]*Issuer    `toml:"issuer"`
 	Roles     map[string]*Role      `toml:"role"`
 	Approvers map[string]*Approvers `toml:"approvers"`
+	Resources map[string]*Resource  `toml:"resource"`
+	Clients   Clients               `toml:"clients"`
 
-	issuers []*Issuer // in the file's order
-	roles   []*Role
+	issuers   []*Issuer // in the file's order
+	roles     []*Role
+	resources map[string]*Resource // by URL
 }
 
 // Members names people, by group or one by one. Each entry begins with "ISSUER:".
@@ -129,6 +132,13 @@ func (f *File) read(text []byte) (err error) {
 		return err
 	}
 	if _, err = checkAll(f, "approvers", order, f.Approvers, (*Approvers).check); err != nil {
+		return err
+	}
+	f.resources = make(map[string]*Resource)
+	if _, err = checkAll(f, "resource", order, f.Resources, (*Resource).check); err != nil {
+		return err
+	}
+	if err := f.Clients.check(); err != nil {
 		return err
 	}
 	if len(f.Ties()) > maxTies {
