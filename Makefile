@@ -22,7 +22,7 @@ CHECK     := ./capability/... ./caveats ./caveats/pop ./guard/... ./authority/ap
 CLIENTS   := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/writ-clients
 
 .DEFAULT_GOAL := help
-.PHONY: help demo build build-policy check test test-clients lint vuln release bench bench-attest bench-grants bench-cluster bench-gateway bench-log fuzz cover setup chaos
+.PHONY: help demo build build-policy check test test-clients lint vuln release bench bench-attest bench-broker bench-grants bench-cluster bench-gateway bench-log fuzz cover setup chaos
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' $(MAKEFILE_LIST) | expand -t 15
@@ -97,6 +97,9 @@ bench-attest: setup ## measure proofs and attestation against software TPMs and 
 	$(BENCH) -cpu 1 -bench Evidence ./caveats/attest/verifier | tee -a bench.out
 	$(GO) test -run '^$$' -benchtime 400x -cpu 2 -bench Attest ./authority/wallet | tee -a bench.out
 	@$(GO) run ./internal/benchtable -attest bench.out
+
+bench-broker: build-policy ## measure the processor time of a token exchange beside a bare issue
+	$(GO) test -run '^$$' -bench Broker -benchtime 5000x ./authority/trust
 
 bench-grants: build ## measure the processor time of a node while 1,000 agents renew their tokens (90 s)
 	$(GO) test -run '^$$' -bench ThousandAgents -benchtime 150x ./authority/grant

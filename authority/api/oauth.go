@@ -43,7 +43,10 @@ type ExchangeRequest struct {
 	GrantType        string `json:"grant_type"`         // urn:ietf:params:oauth:grant-type:token-exchange
 	SubjectToken     string `json:"subject_token"`      // the token with its discharges
 	SubjectTokenType string `json:"subject_token_type"` // urn:ietf:params:oauth:token-type:access_token
-	Audience         string `json:"audience"`
+	Audience         string `json:"audience,omitempty"`
+	Resource         string `json:"resource,omitempty"`              // instead of Audience: a URL in the trust file
+	Scope            string `json:"scope,omitempty"`                 // limits the result to these actions
+	Details          string `json:"authorization_details,omitempty"` // more conditions (RFC 9396)
 }
 
 // ExchangeResponse is the response of RFC 8693.

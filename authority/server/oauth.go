@@ -107,18 +107,24 @@ func oauthRevoke(x *exchange, r *api.OAuthRevokeRequest) (*struct{}, error) {
 // errGrantType is the error code for an unsupported grant type (RFC 6749 section 5.2).
 var errGrantType = errors.New("unsupported_grant_type")
 
-func exchangeAccess(_ *exchange, r *api.ExchangeRequest) (resources, error) {
+// exchangeToken is a derive in the form of RFC 8693.
+func exchangeToken(x *exchange, r *api.ExchangeRequest) (*api.ExchangeResponse, error) {
 	if r.GrantType != api.GrantTokenExchange {
 		return nil, &api.Error{Code: api.CodeInvalid, Detail: "grant_type is " + api.GrantTokenExchange, Err: errGrantType}
 	}
 	if r.SubjectTokenType != api.TokenTypeAccessToken {
 		return nil, invalid("subject_token_type is " + api.TokenTypeAccessToken)
 	}
-	return deriveAccess(nil, &api.DeriveRequest{Audience: r.Audience})
-}
-
-func exchangeToken(x *exchange, r *api.ExchangeRequest) (*api.ExchangeResponse, error) {
-	t, err := x.s.a.Derive(x.ctx(), x.call, &api.DeriveRequest{Token: r.SubjectToken, Audience: r.Audience})
+	audience, conditions, err := oauth.Target(x.s.broker, url.Values{
+		"audience": {r.Audience}, "resource": {r.Resource}, "scope": {r.Scope}, "authorization_details": {r.Details},
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := x.clear(tokensOf([]string{audience})...); err != nil {
+		return nil, err
+	}
+	t, err := x.s.a.Derive(x.ctx(), x.call, &api.DeriveRequest{Token: r.SubjectToken, Audience: audience, Caveats: conditions})
 	if err != nil {
 		return nil, err
 	}

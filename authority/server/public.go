@@ -43,7 +43,7 @@ func (s *Server) mount() {
 	}))
 	approvalpage.Mount(b)
 	s.measureApprovals()
-	oauth.Mount(b)
+	oauth.Mount(b, s.mux)
 	b.API("POST /oauth/introspect", s.mux.ServeHTTP)
 	s.broker, s.public = b, newRoom(publicMemory, aQuarter(publicMemory), true)
 }

@@ -255,7 +255,7 @@ func routes() []*route {
 			lane: laneFree, anonymous: true, endpoint: endpoint{response: reflect.TypeFor[api.OAuthMetadata]()}, raw: oauthMetadata},
 		{method: post, pattern: "/oauth/token", id: "oauthToken", summary: "Exchange a token for one of another audience (RFC 8693): derivation",
 			needs: "derive audiences/AUD/tokens", lane: laneIssues, contentType: formType,
-			endpoint: withBody(exchangeAccess, exchangeToken)},
+			endpoint: open(exchangeToken)},
 		{method: post, pattern: "/oauth/introspect", id: "oauthIntrospect", summary: "Ask whether a token allows a call (RFC 7662)",
 			needs: "verify audiences/AUD", lane: laneLeases, contentType: formType,
 			endpoint: open(introspect)},

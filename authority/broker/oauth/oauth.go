@@ -33,7 +33,8 @@ type server struct {
 }
 
 // Mount adds the authorization server's routes, except for introspection, which package server has.
-func Mount(b *broker.Broker) {
+// derive answers the token requests of services.
+func Mount(b *broker.Broker, derive http.Handler) {
 	s := &server{Broker: b}
 	s.proofs = sync.OnceValues(func() (*pop.Verifier, error) {
 		return pop.New(pop.Config{Origins: []string{b.Issuer}, RefuseSessions: true, MaxReplays: 1 << 17, Now: b.Authority.Now})
@@ -47,7 +48,14 @@ func Mount(b *broker.Broker) {
 
 	s.json("GET /.well-known/oauth-authorization-server", http.StatusOK, s.metadata)
 	s.json("POST /oauth/register", http.StatusCreated, s.register)
-	s.json("POST /oauth/token", http.StatusOK, s.token)
+	token := s.jsonHandler(http.StatusOK, s.token)
+	s.API("POST /oauth/token", func(w http.ResponseWriter, r *http.Request) {
+		if fromService(r) {
+			derive.ServeHTTP(w, r)
+		} else {
+			token(w, r)
+		}
+	})
 	s.json("POST /oauth/revoke", http.StatusOK, s.revoke)
 	b.Page("GET /oauth/authorize", s.authorize)
 	b.Page("POST /oauth/consent", s.consent)
@@ -64,6 +72,7 @@ func (s *server) metadata(*http.Request) (any, error) {
 		"introspection_endpoint": s.Issuer + "/oauth/introspect",
 
 		"grant_types_supported":                          slices.Sorted(maps.Keys(grantTypes)),
+		"authorization_grant_profiles_supported":         []string{"urn:ietf:params:oauth:grant-profile:id-jag"},
 		"response_types_supported":                       []string{"code"},
 		"response_modes_supported":                       []string{"query"},
 		"code_challenge_methods_supported":               []string{"S256"},
@@ -79,7 +88,11 @@ func (s *server) metadata(*http.Request) (any, error) {
 
 // json adds a route that answers with JSON, and refuses as RFC 6749 section 5.2 says.
 func (s *server) json(pattern string, success int, handle func(*http.Request) (any, error)) {
-	s.API(pattern, func(w http.ResponseWriter, r *http.Request) {
+	s.API(pattern, s.jsonHandler(success, handle))
+}
+
+func (s *server) jsonHandler(success int, handle func(*http.Request) (any, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
 		status := success
 		out, err := handle(r)
 		if err != nil {
@@ -92,7 +105,7 @@ func (s *server) json(pattern string, success int, handle func(*http.Request) (a
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(status)
 		_ = json.NewEncoder(w).Encode(out)
-	})
+	}
 }
 
 // errorCode is a value of OAuth's parameter error.

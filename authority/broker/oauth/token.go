@@ -24,8 +24,10 @@ import (
 
 // grantTypes has the handlers of the token endpoint.
 var grantTypes = map[string]func(*server, *tokenRequest) (*api.ExchangeResponse, error){
-	"authorization_code": (*server).authorizationCode,
-	"refresh_token":      (*server).refreshToken,
+	"authorization_code":   (*server).authorizationCode,
+	"refresh_token":        (*server).refreshToken,
+	api.GrantTokenExchange: (*server).tokenExchange,
+	api.GrantJWTBearer:     (*server).jwtBearer,
 }
 
 // tokenRequest is a form that a client posts.
