@@ -12,6 +12,7 @@ import (
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/caveats"
 	"github.com/writ-dev/writ/caveats/attest"
+	"github.com/writ-dev/writ/internal/approval"
 )
 
 const (
@@ -77,7 +78,8 @@ func parseDecision(answer []byte) (*Decision, error) {
 }
 
 func isApproval(r string) bool {
-	return strings.HasPrefix(r, "approved ") || strings.HasPrefix(r, "when ")
+	_, err := approval.Parse(r)
+	return err == nil
 }
 
 // printable cuts a text to most bytes, and replaces control and invisible characters. A policy

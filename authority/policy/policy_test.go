@@ -23,7 +23,8 @@ var badDecisions = []string{
 	`{"allow":true,"conditions":null}`, `{"allow":true,"conditions":"action read"}`, `{"allow":true,"conditions":["acton read"]}`,
 	`{"allow":true,"conditions":[null]}`, `{"allow":true,"require":["mfa"]}`, `{"allow":true,"require":["attested "]}`,
 	`{"allow":true,"sign_in":{"max_age":0}}`, `{"allow":true,"sign_in":{"acr":[]}}`, `{"allow":true,"sign_in":{"acr":[""]}}`,
-	`{"allow":true,"sign_in":{"mfa":true}}`, `{"allow":true,"reason":"` + strings.Repeat("x", maxDecision) + `"}`,
+	`{"allow":true,"sign_in":{"mfa":true}}`, `{"allow":true,"require":["when action push"]}`,
+	`{"allow":true,"reason":"` + strings.Repeat("x", maxDecision) + `"}`,
 }
 
 func TestBadDecisions(t *testing.T) {
