@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
@@ -22,6 +23,7 @@ import (
 
 const (
 	signInLife   = 10 * time.Minute
+	usualMaxAge  = 30 * 24 * time.Hour
 	signInCookie = "signin-"
 	sessionPath  = "/signin"
 
@@ -114,9 +116,8 @@ func (n *Need) demands(issuer *trust.Issuer) url.Values {
 	if len(levels) > 0 {
 		q.Set("acr_values", strings.Join(levels, " "))
 	}
-	if n.MaxAge != 0 { // the other half is the person's time to read the page
-		q.Set("max_age", strconv.Itoa(max(0, int(n.MaxAge/time.Second/2))))
-	}
+	// Half of MaxAge is left for reading the page. Without max_age, a provider may leave auth_time out.
+	q.Set("max_age", strconv.Itoa(max(0, int(cmp.Or(n.MaxAge/2, usualMaxAge)/time.Second))))
 	if n.After != 0 {
 		q.Set("prompt", "login")
 		q.Set("max_age", "0")
