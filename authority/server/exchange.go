@@ -23,6 +23,7 @@ import (
 	"github.com/writ-dev/writ/authority"
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/internal/terms"
+	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/verify"
 	"github.com/writ-dev/writ/caveats/pop"
@@ -334,6 +335,9 @@ func (x *exchange) authenticate() error {
 	}
 	x.set, x.token, x.proof, x.subject = set, token, proofs.HTTP(x.r, cred.Token), in.Identifier.Subject
 	x.startSpan()
+	if x.subject == state.RootSubject {
+		x.rootUsed()
+	}
 	if !x.usable() {
 		return nil // clear gives the reason, at the leader if the call goes there
 	}

@@ -129,6 +129,7 @@ type Server struct {
 	memory      *room                              // bytes for requests in progress
 	streams     *room                              // open feeds
 	snapshots   *room                              // feeds that send a snapshot
+	root        rootAlarm
 	refusals    *refusals
 	lanes       lanes
 	passing     lanes // calls that this node forwards to the leader
@@ -186,6 +187,7 @@ func New(cfg Config) (*Server, error) {
 		s.mux.Handle(rt.method+" "+rt.pattern, s.serve(rt))
 	}
 	s.mux.HandleFunc(missPattern, s.miss)
+	s.root = newRootAlarm(s.metrics.registry)
 	s.mount()
 	// Keep this last: forwarded calls can arrive from here on, and need everything
 	// above.

@@ -97,6 +97,22 @@ groups:
           summary: "one issue in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}"
           description: "An issue waits for an fsync on a quorum: look at the disks first."
           runbook: docs/operations.md#writslow
+      - alert: WritRootTokenUsed
+        expr: increase(writ_root_token_calls_total[15m]) > 0 or (writ_root_token_calls_total > 0 unless writ_root_token_calls_total offset 15m)
+        for: 0m
+        labels: {severity: critical}
+        annotations:
+          summary: "the root token was used at {{ $labels.instance }}"
+          description: "It passes by the identity provider and the policy."
+          runbook: docs/operations.md#writroottokenused
+      - alert: WritCertificateEnds
+        expr: (writ_public_certificate_expiry_seconds > 0) - time() < 2 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the public certificate of {{ $labels.instance }} ends within two days"
+          description: "After that, nobody can sign in."
+          runbook: docs/operations.md#writcertificateends
       - alert: WritManyRefusals
         expr: sum by (instance) (rate(writ_http_requests_total{status=~"401|403"}[5m])) > 5
         for: 5m

@@ -118,6 +118,24 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 4m
         exp_samples: [{labels: '{alertname="WritPolicyFails"}', value: 2}]
+  - name: WritRootTokenUsed
+    interval: 10s
+    input_series:
+      - {series: 'writ_root_token_calls_total{job="writ",instance="n1"}', values: 0+0x100 1+0x20}
+      - {series: 'writ_root_token_calls_total{job="writ",instance="n2"}', values: 0+0x120}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 19m
+        exp_samples: [{labels: '{alertname="WritRootTokenUsed"}', value: 1}]
+  - name: WritCertificateEnds
+    interval: 10s
+    input_series:
+      - {series: 'writ_public_certificate_expiry_seconds{job="writ",instance="n1"}', values: 86400+0x120}
+      - {series: 'writ_public_certificate_expiry_seconds{job="writ",instance="n2"}', values: 0+0x120}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 19m
+        exp_samples: [{labels: '{alertname="WritCertificateEnds"}', value: 1}]
   - name: WritSlow
     interval: 10s
     input_series:
