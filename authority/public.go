@@ -24,3 +24,13 @@ func (a *Authority) BrokerKey(purpose string) (key [32]byte, err error) {
 	clear(b)
 	return key, err
 }
+
+// APIAddresses returns the addresses at which clients reach the active members of a cluster.
+func (a *Authority) APIAddresses() (addrs []string) {
+	for _, m := range a.machine.Members() {
+		if m.State == state.MemberActive && m.API != "" {
+			addrs = append(addrs, m.API)
+		}
+	}
+	return addrs
+}

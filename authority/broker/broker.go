@@ -7,6 +7,7 @@ package broker
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -36,6 +37,7 @@ type Broker struct {
 	Metrics   prometheus.Registerer
 	// ClientSecrets is a directory with a file for each provider that demands a client secret.
 	ClientSecrets string
+	APIAddress    string // of this node, as clients reach it
 
 	mux     *http.ServeMux
 	forward Forward
@@ -57,6 +59,7 @@ func New(a *authority.Authority, log *slog.Logger, metrics prometheus.Registerer
 	}
 	metrics.MustRegister(b.signIns)
 	b.signIns.WithLabelValues("ok")
+	b.mux.HandleFunc("GET "+ConnectionPath, b.connection)
 	b.Page("GET /{$}", b.home)
 	b.Page("GET /signin/{issuer}", b.chosen)
 	b.Page("GET /signin/{issuer}/callback", b.callback)
@@ -218,4 +221,22 @@ func sentence(s string) string {
 func Remote(r *http.Request) netip.Addr {
 	from, _ := netip.ParseAddrPort(r.RemoteAddr)
 	return from.Addr().Unmap().WithZone("")
+}
+
+// ConnectionPath serves a Connection.
+const ConnectionPath = "/.well-known/writ"
+
+// Connection tells writ login how to reach the API. The public certificate vouches for it.
+type Connection struct {
+	Addrs         []string `json:"addrs"`
+	CAFingerprint string   `json:"ca_fingerprint"`
+}
+
+func (b *Broker) connection(w http.ResponseWriter, _ *http.Request) {
+	c := Connection{b.Authority.APIAddresses(), fmt.Sprintf("%x", b.Authority.CAFingerprint())}
+	if len(c.Addrs) <= 1 && b.APIAddress != "" {
+		c.Addrs = []string{b.APIAddress}
+	}
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(c)
 }

@@ -26,6 +26,7 @@ type connection struct {
 	tpm         *tpmFlags // set for commands with TPM flags; nil: the environment names the TPM
 	timeout     time.Duration
 	local       *localReady // the background process, if it is the authority
+	noLogin     bool        // writ login does not count
 }
 
 func (c *connection) add(cmd *cobra.Command) {
@@ -41,6 +42,7 @@ func (c *connection) add(cmd *cobra.Command) {
 
 // config returns the client configuration, in which flags override the environment.
 func (c *connection) config(a *app) (client.Config, error) {
+	c.followLogin(a)
 	if home, err := a.home(); err == nil && c.local == nil && !c.configured(a) && a.getenv(local.EnvURL) == "" {
 		c.local = localHome(home).running()
 	}
@@ -67,6 +69,7 @@ func (c *connection) config(a *app) (client.Config, error) {
 	if err != nil {
 		return cfg, err
 	}
+	c.actAsLogin(a, &cfg)
 	if c.inTPM {
 		if c.tpm == nil {
 			c.tpm = new(tpmFlags)
@@ -121,7 +124,7 @@ func (c *connection) open(a *app) (*operator.Client, error) {
 }
 
 // nextCredential is the way back in for everyone whose credential has ended.
-const nextCredential = "ask its issuer for another; for a service: writ service add, join; for the root token: writ keys root, on a node"
+const nextCredential = "writ login, or ask its issuer for another; for a service: writ service add, join; for the root token: writ keys root, on a node"
 
 var problemHints = map[api.Code]string{
 	api.CodeUnauthorized:         "the authority takes capabilities of the audience writ: set WRIT_TOKEN_FILE",
@@ -153,7 +156,7 @@ func explainClient(err error) *failure {
 	msg := lower(err.Error())
 	switch {
 	case errors.Is(err, client.ErrNoToken):
-		return &failure{Code: "no_credential", Message: msg, Hint: "set WRIT_TOKEN_FILE, or use --credential-file"}
+		return &failure{Code: "no_credential", Message: msg, Hint: "sign in with writ login --role ROLE, set WRIT_TOKEN_FILE, or use --credential-file"}
 	case errors.Is(err, client.ErrFingerprint):
 		return &failure{Code: "fingerprint", Message: msg, Hint: "compare WRIT_CA_FINGERPRINT with what a node prints when it starts, or writ keys ca show from where it works: writ keys ca rotate and writ keys root --end-others change it"}
 	case errors.Is(err, client.ErrUnreachable):

@@ -23,7 +23,7 @@ func init() {
 
 func explainGrant(err error) *failure {
 	if errors.Is(err, grant.ErrConfig) {
-		return &failure{Code: "no_grant", Message: lower(err.Error()), Hint: "name the grant with --grant and its key with --key-file; writ grant new makes one"}
+		return &failure{Code: "no_grant", Message: lower(err.Error()), Hint: "sign in with writ login, or name the grant with --grant and its key with --key-file; writ grant new makes one"}
 	}
 	return nil
 }
@@ -48,6 +48,9 @@ func (o *grantOptions) path(a *app) string { return cmp.Or(o.file, a.getenv(gran
 func (a *app) grantConfig(ctx context.Context, o *grantOptions, program *api.Agent) (cfg grant.Config, release func(), err error) {
 	o.conn.tpm = &o.tpm
 	if _, err := o.conn.orLocal(ctx, a); err != nil {
+		return cfg, nil, err
+	}
+	if err := o.orLogin(a); err != nil {
 		return cfg, nil, err
 	}
 	conn, err := o.conn.config(a)

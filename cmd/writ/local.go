@@ -76,7 +76,7 @@ func (l *localReady) print(p *printer) {
 // orLocal points c at the background process if no authority is configured, and starts the
 // process if necessary. It returns nil if an authority is configured.
 func (c *connection) orLocal(ctx context.Context, a *app) (*localReady, error) {
-	if c.local != nil || c.configured(a) {
+	if c.followLogin(a); c.local != nil || c.configured(a) {
 		return c.local, nil
 	}
 	if a.getenv(envGateway) != "" && a.getenv(local.EnvURL) == "" { // the local gateway has other keys, and no grant limits it

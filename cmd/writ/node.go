@@ -42,6 +42,7 @@ type node struct {
 	public        net.Listener        // for browsers and OAuth clients; nil: none
 	certificate   *broker.Certificate // of public; nil: plain HTTP
 	clientSecrets string
+	address       string // where clients reach the API; empty: at its listener
 
 	opened func(*authority.Authority) // for failpoints; nil in every other build
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
@@ -50,6 +51,7 @@ func (c *config) publicFiles(log *slog.Logger) (*broker.Certificate, error) {
 
 // serveListeners serves the API and, if the node has one, the public listener.
 func (n *node) serveListeners(ctx context.Context, s *server.Server, api net.Listener) error {
+	s.Broker().APIAddress = cmp.Or(n.address, api.Addr().String())
 	all, ctx := errgroup.WithContext(ctx)
 	all.Go(func() error { return s.Serve(ctx, api) })
 	if n.public != nil {

@@ -59,9 +59,9 @@ func newRun(a *app) *cobra.Command {
 always, but holds none of their keys. Its calls go through a gateway, which checks each
 against the caveats and adds the key. The command's access ends when the command ends.
 
-Store the key first: writ secret put github. Without WRIT_ADDR, your own authority
-and gateway start in the background; writ local stop ends every run. With WRIT_ADDR,
-the run needs a grant, and WRIT_GATEWAY names the gateway.
+Store the key first: writ secret put github. Your own authority and gateway start in
+the background; writ local stop ends every run. After writ login, or with WRIT_ADDR and
+a grant, the run uses your organisation's, and WRIT_GATEWAY names its gateway.
 
 A caveat holds for each upstream, unless it begins with "for UPSTREAM". Inside a run,
 writ run starts a subagent, which gets at most the access of its parent.
@@ -187,7 +187,7 @@ func (a *app) startSide(ctx context.Context, cmd *cobra.Command, o *runOptions, 
 	}
 	g, err := local.NewGateway(origin, ca)
 	if err != nil {
-		return nil, &failure{Code: "config", Message: err.Error(), Hint: "set " + envGateway + ", and " + envGatewayCA + " for a private CA; without WRIT_ADDR, writ starts its own gateway"}
+		return nil, &failure{Code: "config", Message: err.Error(), Hint: "set " + envGateway + ", and " + envGatewayCA + " for a private CA; without WRIT_ADDR or a login, writ starts its own gateway"}
 	}
 	audiences := make([]string, len(o.with))
 	for i, name := range o.with {

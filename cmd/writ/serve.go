@@ -137,6 +137,7 @@ func (a *app) serve(cmd *cobra.Command, o *serveOptions) error {
 	}
 	n.spans, n.public, n.certificate = spans, public, certificate
 	r := ready{Addr: c.reachedAt(ln.Addr()), CAFingerprint: n.fingerprint()}
+	n.address = r.Addr
 	if metrics != nil {
 		r.MetricsAddr = metrics.Addr().String()
 	}

@@ -35,6 +35,7 @@ func Start(t testing.TB, trust string, options ...authoritytest.Options) *Env {
 	e, o := prepare(t, options)
 	e.Node = authoritytest.Start(t, o)
 	e.Push(trust)
+	e.Server.Broker().APIAddress = e.Addr
 	e.Use(e.Server)
 	return e
 }
