@@ -29,12 +29,11 @@ func (s *Session) Name() string { return cmp.Or(s.Person.Email, s.Person.Subject
 
 // Need says which sign-in a page needs. The zero value accepts any.
 type Need struct {
-	Issuer       string        `json:",omitempty"` // its name in the trust file
-	ACR, AMR     []string      `json:",omitempty"` // one of each
-	SecondFactor bool          `json:",omitempty"` // as the issuer's settings define it
-	MaxAge       time.Duration `json:",omitempty"` // since the provider last checked the person
-	After        int64         `json:",omitempty"` // the provider must have checked the person then or later, Unix seconds
-	Return       string        `json:",omitempty"` // path and query after signing in; default: those of this GET
+	Issuer   string        `json:",omitempty"` // its name in the trust file
+	ACR, AMR []string      `json:",omitempty"` // one of each
+	MaxAge   time.Duration `json:",omitempty"` // since the provider last checked the person
+	After    int64         `json:",omitempty"` // the provider must have checked the person then or later, Unix seconds
+	Return   string        `json:",omitempty"` // path and query after signing in; default: those of this GET
 }
 
 // NeedOf reports whether a stronger sign-in would end a refusal by a role or by the policy.
@@ -42,17 +41,14 @@ func NeedOf(err error) (Need, bool) {
 	if s, ok := errors.AsType[*policy.SignIn](err); ok {
 		return Need{ACR: s.ACR, AMR: s.AMR, MaxAge: time.Duration(s.MaxAge) * time.Second}, true
 	}
-	second := errors.Is(err, trust.ErrSecondFactor)
-	return Need{SecondFactor: second}, second
+	return Need{}, false
 }
 
 // missing returns the part of the need that a sign-in lacks, in words, or "".
-func (n *Need) missing(issuer *trust.Issuer, id *trust.Identity, now time.Time) string {
+func (n *Need) missing(id *trust.Identity, now time.Time) string {
 	switch {
 	case n.Issuer != "" && n.Issuer != id.Issuer:
 		return "an account at " + n.Issuer
-	case n.SecondFactor && !issuer.SecondFactor(id):
-		return "a second factor"
 	case len(n.ACR) > 0 && !slices.Contains(n.ACR, id.ACR):
 		return "the level (acr) " + strings.Join(n.ACR, " or ")
 	case len(n.AMR) > 0 && !slices.ContainsFunc(n.AMR, func(m string) bool { return slices.Contains(id.AMR, m) }):
@@ -74,7 +70,7 @@ func (b *Broker) Require(w http.ResponseWriter, r *http.Request, need Need) (*Se
 	}
 	if s != nil {
 		if issuer := b.provider(s.Person.Issuer); issuer != nil {
-			if need.missing(issuer, s.Person, b.Authority.Now()) == "" {
+			if need.missing(s.Person, b.Authority.Now()) == "" {
 				return s, nil
 			}
 			need.Issuer = cmp.Or(need.Issuer, issuer.Name)

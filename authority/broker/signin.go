@@ -109,7 +109,7 @@ func (b *Broker) chosen(w http.ResponseWriter, r *http.Request) error {
 // demands returns the parameters that ask a provider for the need.
 func (n *Need) demands(issuer *trust.Issuer) url.Values {
 	q, levels := url.Values{}, n.ACR
-	if len(levels) == 0 && (n.SecondFactor || len(n.AMR) > 0) { // OIDC has no parameter for amr
+	if len(levels) == 0 && len(n.AMR) > 0 { // OIDC has no parameter for amr
 		levels = issuer.SecondFactorACR
 		q.Set("prompt", "login")
 	}
@@ -206,7 +206,7 @@ func (b *Broker) identify(w http.ResponseWriter, r *http.Request) (*verified, er
 		return nil, err
 	}
 	// A provider may ignore a demand, and the browser can remove it. Asking again would loop.
-	if missing := at.missing(issuer, person, b.Authority.Now()); missing != "" {
+	if missing := at.missing(person, b.Authority.Now()); missing != "" {
 		return nil, &api.Error{
 			Code: api.CodeSignIn, Detail: "this needs " + missing + ", and the identity provider did not confirm that",
 			Hint: "check your account at the provider, or ask your operator",

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -208,7 +207,7 @@ func (c *connection) actAsLogin(a *app, cfg *client.Config) {
 	case l == nil:
 	case l.ended(a.now()): // calls that need no credential still work
 		cfg.TokenSource = func(context.Context) (string, error) {
-			return "", fmt.Errorf("%w: %w", client.ErrNoToken, errLoginEnded)
+			return "", errLoginEnded
 		}
 	case a.needsAttestation(l):
 		c.tpm, cfg.KeyFile = cmp.Or(c.tpm, new(tpmFlags)), l.keyFile()
