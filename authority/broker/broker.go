@@ -15,6 +15,7 @@ import (
 	"net/netip"
 	"net/url"
 	"strings"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -41,6 +42,7 @@ type Broker struct {
 
 	mux     *http.ServeMux
 	forward Forward
+	admit   func(http.ResponseWriter, *http.Request, *verified) error
 	signIns *prometheus.CounterVec
 	logged  *rate.Limiter // strangers can cause refusals
 }
@@ -63,7 +65,7 @@ func New(a *authority.Authority, log *slog.Logger, metrics prometheus.Registerer
 	b.Page("GET /{$}", b.home)
 	b.Page("GET /signin/{issuer}", b.chosen)
 	b.Page("GET /signin/{issuer}/callback", b.callback)
-	b.Page("POST "+sessionPath, b.openSession)
+	b.admit = OnLeader(b, "/signin", b.openSession)
 	b.Page("POST /signout", b.signOut)
 	return b
 }
@@ -151,6 +153,31 @@ func (b *Broker) Page(pattern string, handle func(http.ResponseWriter, *http.Req
 			b.refuse(w, r, err)
 		}
 	})
+}
+
+// OnLeader returns a function with which any page lets the leader finish it. The value travels to
+// path sealed, and never leaves the nodes.
+func OnLeader[T any](b *Broker, path string, finish func(http.ResponseWriter, *http.Request, *T) error) func(http.ResponseWriter, *http.Request, *T) error {
+	b.Page("POST "+path, func(w http.ResponseWriter, r *http.Request) error {
+		v := new(T)
+		if err := b.Open(path, r.PostForm.Get("sealed"), v); err != nil {
+			return err
+		}
+		return finish(w, r, v)
+	})
+	return func(w http.ResponseWriter, r *http.Request, v *T) error {
+		sealed, err := b.Seal(path, v, time.Minute)
+		if err != nil {
+			return err
+		}
+		post, err := http.NewRequestWithContext(r.Context(), http.MethodPost, path, strings.NewReader("sealed="+sealed))
+		if err != nil {
+			return err
+		}
+		post.RemoteAddr, post.Header = r.RemoteAddr, http.Header{"Origin": {b.Issuer}, "Content-Type": {"application/x-www-form-urlencoded"}}
+		b.mux.ServeHTTP(w, post)
+		return nil
+	}
 }
 
 // Status returns the HTTP status for an error.

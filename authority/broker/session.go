@@ -34,6 +34,8 @@ type Need struct {
 	MaxAge   time.Duration `json:",omitempty"` // since the provider last checked the person
 	After    int64         `json:",omitempty"` // the provider must have checked the person then or later, Unix seconds
 	Return   string        `json:",omitempty"` // path and query after signing in; default: those of this GET
+	// Unmet is appended to Return if the provider does not meet the need. Empty: an error page.
+	Unmet string `json:",omitempty"`
 }
 
 // NeedOf reports whether a stronger sign-in would end a refusal by a role or by the policy.

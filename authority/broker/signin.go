@@ -25,7 +25,6 @@ const (
 	signInLife   = 10 * time.Minute
 	usualMaxAge  = 30 * 24 * time.Hour
 	signInCookie = "signin-"
-	sessionPath  = "/signin"
 
 	cookiePart = 3800     // bytes; browsers keep 4096 with the name
 	maxReturn  = 8 << 10  // bytes
@@ -175,7 +174,7 @@ func (b *Broker) takeAttempt(w http.ResponseWriter, r *http.Request) (*attempt, 
 	return at, nil
 }
 
-// verified is a finished sign-in on its way to the leader. It never leaves the nodes.
+// verified is a finished sign-in on its way to the leader.
 type verified struct {
 	Person *trust.Identity
 	Return string
@@ -206,7 +205,9 @@ func (b *Broker) identify(w http.ResponseWriter, r *http.Request) (*verified, er
 		return nil, err
 	}
 	// A provider may ignore a demand, and the browser can remove it. Asking again would loop.
-	if missing := at.missing(person, b.Authority.Now()); missing != "" {
+	if missing := at.missing(person, b.Authority.Now()); missing != "" && at.Unmet != "" {
+		at.Return += at.Unmet
+	} else if missing != "" {
 		return nil, &api.Error{
 			Code: api.CodeSignIn, Detail: "this needs " + missing + ", and the identity provider did not confirm that",
 			Hint: "check your account at the provider, or ask your operator",
@@ -223,24 +224,10 @@ func (b *Broker) callback(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	b.signIns.WithLabelValues("ok").Inc()
-	sealed, err := b.Seal("verified", v, time.Minute)
-	if err != nil {
-		return err
-	}
-	post, err := http.NewRequestWithContext(r.Context(), http.MethodPost, sessionPath, strings.NewReader("verified="+sealed))
-	if err != nil {
-		return err
-	}
-	post.RemoteAddr, post.Header = r.RemoteAddr, http.Header{"Origin": {b.Issuer}, "Content-Type": {"application/x-www-form-urlencoded"}}
-	b.mux.ServeHTTP(w, post)
-	return nil
+	return b.admit(w, r, v)
 }
 
-func (b *Broker) openSession(w http.ResponseWriter, r *http.Request) error {
-	var v verified
-	if err := b.Open("verified", r.PostForm.Get("verified"), &v); err != nil {
-		return err
-	}
+func (b *Broker) openSession(w http.ResponseWriter, r *http.Request, v *verified) error {
 	s, err := b.Authority.Admit(r.Context(), &trust.Request{Kind: trust.Session, Identity: v.Person, Purpose: "browser session", Address: Remote(r)})
 	if err != nil {
 		return err

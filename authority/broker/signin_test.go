@@ -119,7 +119,7 @@ func TestCallbackCountsOnceInOneBrowser(t *testing.T) {
 	u := hers()
 	expect(t, alice.Get(with(u, "state", u.Query().Get("state")+"0")), 400, "did not begin")
 	expect(t, alice.Get(with(hers(), "state")), 400, "did not begin")
-	expect(t, mallory.Post("/signin", url.Values{"verified": {mallory.Jar.Cookies(u)[0].Value}}), 400, "not made here")
+	expect(t, mallory.Post("/signin", url.Values{"sealed": {mallory.Jar.Cookies(u)[0].Value}}), 400, "not made here")
 	expect(t, e.Browser(nil).Get("/"), 403, "access_denied")
 	for claim, want := range map[string]string{"nonce": "nonce", "azp": "azp", "aud": "audience", "iss": "issuer"} {
 		expect(t, e.Browser(claims{"sub": "alice", claim: "other"}).Get("/"), 403, want)

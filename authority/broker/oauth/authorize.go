@@ -143,6 +143,9 @@ var refusedPage = page.New(`<p role="alert">{{visible .Reason}}</p>
 // finish sends a code or an error to the client. Anybody can register any redirect URI. So the
 // browser goes there only after the person has seen the host and pressed a button.
 func (s *server) finish(w http.ResponseWriter, r *http.Request, q *request, code string, failed error) error {
+	if q.Device != "" {
+		return s.finishDevice(w, r, q, code, failed)
+	}
 	u, err := parseRedirect(q.Redirect, s.Authority.Trust().Clients.Schemes)
 	if err != nil {
 		return refuse("invalid_request", "the client's redirect_uri: "+err.Error())

@@ -61,8 +61,10 @@ func (s *server) preview(r *http.Request, q *request, session *broker.Session) (
 // refused continues after a refusal. A stronger sign-in may end it. So may fewer rights, since an
 // MCP client asks for every action of its server. answer is the person's last form, or nil.
 func (s *server) refused(w http.ResponseWriter, r *http.Request, q *question, session *broker.Session, answer url.Values, refusal error) error {
-	if need, ok := broker.NeedOf(refusal); ok {
-		need.Return = q.Again
+	if need, ok := broker.NeedOf(refusal); ok && !r.Form.Has("unmet") {
+		if need.Return = q.Again; q.Request.Client == loginClient {
+			need.Unmet = "&unmet" // a terminal waits, and must learn of the refusal
+		}
 		if met, err := s.Require(w, r, need); met == nil {
 			return err
 		}

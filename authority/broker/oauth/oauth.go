@@ -1,7 +1,7 @@
 // Package oauth is the authorization server on a node's public listener: OAuth 2.1 as MCP uses it.
 // Its access tokens are Writ tokens.
 //
-// [Mount] adds the routes. The package stores nothing of its own. Requests, codes and refresh
+// [Mount] adds the routes. The package keeps only device requests. Requests, codes and refresh
 // tokens are sealed and travel with the client, and the authority records grants and tokens.
 package oauth
 
@@ -27,9 +27,11 @@ import (
 
 type server struct {
 	*broker.Broker
-	documents documents
-	proofs    func() (*pop.Verifier, error)
-	answers   *prometheus.CounterVec
+	documents  documents
+	devices    devices
+	tellDevice func(http.ResponseWriter, *http.Request, *deviceAnswer) error
+	proofs     func() (*pop.Verifier, error)
+	answers    *prometheus.CounterVec
 }
 
 // Mount adds the authorization server's routes, except for introspection, which package server has.
@@ -59,6 +61,7 @@ func Mount(b *broker.Broker, derive http.Handler) {
 	s.json("POST /oauth/revoke", http.StatusOK, s.revoke)
 	b.Page("GET /oauth/authorize", s.authorize)
 	b.Page("POST /oauth/consent", s.consent)
+	s.mountDevice()
 }
 
 // metadata answers with the document of RFC 8414.
@@ -71,6 +74,7 @@ func (s *server) metadata(*http.Request) (any, error) {
 		"revocation_endpoint":    s.Issuer + "/oauth/revoke",
 		"introspection_endpoint": s.Issuer + "/oauth/introspect",
 
+		"device_authorization_endpoint":                  s.Issuer + "/oauth/device",
 		"grant_types_supported":                          slices.Sorted(maps.Keys(grantTypes)),
 		"authorization_grant_profiles_supported":         []string{"urn:ietf:params:oauth:grant-profile:id-jag"},
 		"response_types_supported":                       []string{"code"},

@@ -41,6 +41,7 @@ type request struct {
 	wish
 	Client, ClientName         string
 	Redirect, State, Challenge string
+	Machine                    *machine `json:",omitempty"` // in the device flow
 }
 
 // once refuses a parameter that is given twice (RFC 6749 section 3.1), unless it is one of lists.

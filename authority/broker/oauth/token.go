@@ -28,6 +28,7 @@ var grantTypes = map[string]func(*server, *tokenRequest) (*api.ExchangeResponse,
 	"refresh_token":        (*server).refreshToken,
 	api.GrantTokenExchange: (*server).tokenExchange,
 	api.GrantJWTBearer:     (*server).jwtBearer,
+	grantDeviceCode:        (*server).deviceCode,
 }
 
 // tokenRequest is a form that a client posts.
