@@ -34,9 +34,9 @@ import (
 // authority is a running writ dev and the environment that points the writ command at it.
 type authority struct{ env map[string]string }
 
-func start(t *testing.T) *authority {
+func start(t *testing.T, flags ...string) *authority {
 	t.Helper()
-	cmd := exec.Command("../bin/writ", "dev", "--until-eof", "--output", "json")
+	cmd := exec.Command("../bin/writ", append([]string{"dev", "--until-eof", "--output", "json"}, flags...)...)
 	secrets := t.TempDir()
 	cmd.Stderr, cmd.Env = os.Stderr, append(os.Environ(), "WRIT_CLIENT_SECRETS="+secrets)
 	stdin, err := cmd.StdinPipe()
@@ -61,13 +61,15 @@ func start(t *testing.T) *authority {
 		CAFingerprint string `json:"ca_fingerprint"`
 		TokenFile     string `json:"token_file"`
 		PublicURL     string `json:"public_url"`
+		TPM           string `json:"tpm"`
+		TPMDir        string `json:"tpm_dir"`
 	}
 	if err := json.NewDecoder(stdout).Decode(&ready); err != nil {
 		t.Fatal(err)
 	}
 	return &authority{map[string]string{
 		"WRIT_ADDR": ready.Addr, "WRIT_CA_FINGERPRINT": ready.CAFingerprint, "WRIT_TOKEN_FILE": ready.TokenFile,
-		"WRIT_LOGIN_URL": ready.PublicURL, "WRIT_CLIENT_SECRETS": secrets,
+		"WRIT_LOGIN_URL": ready.PublicURL, "WRIT_CLIENT_SECRETS": secrets, "WRIT_TPM": ready.TPM, "WRIT_TPM_DIR": ready.TPMDir,
 	}}
 }
 

@@ -116,16 +116,18 @@ func TestScripts(t *testing.T) {
 			return nil
 		},
 		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){
-			"dev":     scriptDev,
-			"forge":   scriptForge,
-			"garbage": scriptGarbage,
-			"flip":    scriptFlip,
-			"exits":   scriptExits,
-			"serving": scriptServing,
-			"port":    scriptPort,
-			"api":     scriptUpstream,
-			"crash":   func(ts *testscript.TestScript, _ bool, args []string) { scriptEnd(ts, args, syscall.SIGKILL) },
-			"finish":  func(ts *testscript.TestScript, _ bool, args []string) { scriptEnd(ts, args, syscall.SIGTERM) },
+			"provider": scriptProvider,
+			"login":    scriptLogin,
+			"dev":      scriptDev,
+			"forge":    scriptForge,
+			"garbage":  scriptGarbage,
+			"flip":     scriptFlip,
+			"exits":    scriptExits,
+			"serving":  scriptServing,
+			"port":     scriptPort,
+			"api":      scriptUpstream,
+			"crash":    func(ts *testscript.TestScript, _ bool, args []string) { scriptEnd(ts, args, syscall.SIGKILL) },
+			"finish":   func(ts *testscript.TestScript, _ bool, args []string) { scriptEnd(ts, args, syscall.SIGTERM) },
 		},
 	})
 }
