@@ -21,9 +21,9 @@ const (
 // stepSize holds these two limits. Tests make them small.
 type stepSize struct{ reach, scan int }
 
-// pass is one walk through the registry, in the order of the ids. A pass is never set back: a
-// revocation that arrives during one waits for the next. So each revocation is complete after two
-// passes, whatever other callers revoke. The zero pass is none.
+// pass is one walk through the registry, in the order of the ids. It never goes back to an earlier
+// millisecond: a revocation that arrives during a pass waits for the next. So each revocation is
+// complete after two passes, whatever other callers revoke. The zero pass is none.
 type pass struct {
 	At    capability.TokenID `cbor:"1,keyasint"` // the first token that is still to be checked
 	Since int64              `cbor:"2,keyasint"` // time of the oldest revocation that waits for it, Unix ms
@@ -42,6 +42,14 @@ func (a *applier) schedule(h *Header, from capability.TokenID) {
 		p.At = from
 	}
 	p.Since = min(cmp.Or(p.Since, h.now()), h.now())
+}
+
+// revisitChildren makes a pass repeat its millisecond, if another command revokes a token of it.
+// The token's children can have lower ids, and the pass took them for children of a live token.
+func (a *applier) revisitChildren(id capability.TokenID) {
+	if e := a.tokens.find(id); a.reaching() && e != nil && e.child != 0 && id.Millis() == a.meta.Pass.At.Millis() {
+		a.meta.Pass.At = firstOf(id)
+	}
 }
 
 // Reach continues to revoke tokens that were derived from revoked ones. Result: *ReachResult.

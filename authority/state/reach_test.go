@@ -206,3 +206,28 @@ func TestExpiryWaitsForTheSteps(t *testing.T) {
 		t.Error("the renewed credential lives")
 	}
 }
+
+// A pass has checked two tokens whose parent has a higher id. Then another command revokes that parent.
+func TestPassRevisitsItsMillisecond(t *testing.T) {
+	r := formed(t)
+	r.m.step = stepSize{reach: 1, scan: 3}
+	top := r.issue("top", "corp", "agent")
+	r.stamp++
+	child := func(n byte, parent capability.TokenID) capability.TokenID {
+		rec := r.record("child", "next", "agent")
+		rec.ID, rec.NotAfter = capability.NewTokenID(r.stamp, [10]byte{9: n}), r.stamp+1000
+		rec.Parent = &Parent{Token: parent, Branches: []capability.BranchID{bits("chain")}}
+		must(r.now(system, capability.TokenID{}, Digest{}, KindIssue, &Issue{Record: rec}))
+		return rec.ID
+	}
+	middle, _ := child(3, top), child(4, top)
+	leaf, _ := child(1, middle), child(2, middle)
+	r.must(KindRevoke, &revocation.Revocation{Kind: revocation.Token, Token: top, Reason: "stolen"})
+	r.must(KindReach, &Reach{})
+	r.must(KindRevoke, &revocation.Revocation{Kind: revocation.Token, Token: middle, Reason: "stolen"})
+	for r.must(KindReach, &Reach{}).(*ReachResult).Passes == 0 {
+	}
+	if !r.m.IsRevoked(leaf, nil) {
+		t.Error("the first revocation is acknowledged, and a descendant lives")
+	}
+}

@@ -282,6 +282,9 @@ func (m *Machine) MayRevokeBranch(id capability.TokenID, chain []capability.Bran
 func (a *applier) putRevocation(rec *RevocationRecord) {
 	a.w.put(bucketRevocations, rec.Key(), encoded(rec))
 	a.revoked.add(rec)
+	if rec.Kind == revocation.Token {
+		a.revisitChildren(rec.Token)
+	}
 	if err := a.set.Add(&rec.Revocation); err != nil {
 		panic("state: a revocation that verifiers cannot look up: " + err.Error())
 	}
