@@ -141,6 +141,11 @@ func TestEveryEndpointIsNarrowed(t *testing.T) {
 		"addPoolMember":     {"", `{}`},
 		"takeTurn":          {"/v1/secrets/n/turn", `{}`},
 		"storeRevision":     {"", `{}`},
+		"listApprovals":     {},
+		"getApproval":       {"/v1/approvals/" + corp.ID.String(), ""},
+		"decideApproval":    {"/v1/approvals/" + corp.ID.String() + "/decision", `{}`},
+		"revokeApproval":    {"/v1/approvals/" + corp.ID.String() + "/revocation", `{}`},
+		"signBinding":       {"", `{"audience":"corp"}`},
 		"pushTrust":         {"", `{"text":""}`},
 		"getTrust":          {},
 		"registerAgent":     {"", `{"name":"a","audiences":["corp"]}`},
@@ -185,7 +190,7 @@ func TestEveryEndpointIsNarrowed(t *testing.T) {
 			}
 			var others []string
 			for a := range actions {
-				if a != op.Action {
+				if a != op.Action && (a != "approve" || !strings.HasPrefix(path, "/v1/approvals")) { // approvers see their own requests
 					others = append(others, a)
 				}
 			}

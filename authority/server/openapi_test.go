@@ -173,6 +173,8 @@ func (b *builder) schema(t reflect.Type) object {
 	case reflect.Slice:
 		// Go encodes a nil slice as null.
 		return object{"type": []any{"array", "null"}, "items": b.schema(t.Elem())}
+	case reflect.Interface:
+		return object{}
 	case reflect.Map:
 		return object{"type": []any{"object", "null"}, "additionalProperties": b.schema(t.Elem())}
 	case reflect.Struct:
@@ -219,7 +221,7 @@ func (b *builder) fields(t reflect.Type, props object, required *[]any) {
 // changes reports whether a retry needs a request id.
 func (rt *route) changes() bool {
 	return rt.method == "DELETE" || rt.method == "POST" && rt.response != reflect.TypeFor[struct{}]() &&
-		!slices.Contains([]string{"registered", "verify", "oauthIntrospect", "beginAttestation", "finishAttestation", "feed"}, rt.id)
+		!slices.Contains([]string{"registered", "verify", "signBinding", "oauthIntrospect", "beginAttestation", "finishAttestation", "feed"}, rt.id)
 }
 
 // readDocs reads the comments on the types and fields of package api, and of the messages

@@ -81,6 +81,8 @@ A TOML file; a key that is not known is an error. Beside each key, its default.
   public_key = ""                      the certificate's private key
   client_secrets = ""                  directory with a file, named after the issuer, for
                                        each identity provider that demands a client secret
+  approval_webhook = ""                file with the URL that gets a link to each request
+                                       for approval, and in its next line the secret
   metrics_listen = ""                  moves /metrics there, in plain HTTP
   max_connections = 4096               open at a time, of the API
   max_feeds = 2048                     feeds among them
