@@ -32,6 +32,18 @@ func (e *endpoint) precheck(c *call, r *http.Request, cred verify.Credential, re
 	return nil
 }
 
+// readInstead implements routed.Call.Prepares.
+func (e *endpoint) readInstead(c *call, r *http.Request, cred verify.Credential) {
+	req := c.request
+	if _, err := e.settings.dryRun(r.Context(), e.verifier, cred, req); !errors.Is(err, capability.CodeApprovalRequired) {
+		return
+	}
+	req.Action = "read"
+	if _, err := e.settings.dryRun(r.Context(), e.verifier, cred, req); err == nil {
+		c.request.Action = req.Action
+	}
+}
+
 // judge decides on a described call.
 func (e *endpoint) judge(c *call, r *http.Request, cred verify.Credential) error {
 	if c.unapproved == nil {

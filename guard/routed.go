@@ -39,6 +39,8 @@ func (e *endpoint) readRouted(c *call, r *http.Request, cred verify.Credential) 
 		return err
 	case e.route.Cover != nil:
 		return e.cover(c, r, cred)
+	case to.Prepares:
+		e.readInstead(c, r, cred)
 	case to.Each != nil:
 		return e.each(c, r, cred)
 	}

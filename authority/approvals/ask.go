@@ -30,6 +30,7 @@ type request struct {
 	*Holder
 	binding    *approval.Binding // nil: the whole task
 	id         state.Digest      // the same for a retry
+	ends       int64             // of the task, Unix ms
 	issued     []capability.InspectedCaveat
 	conditions []string                // of the issued caveats, those that each renewal has again
 	chain      []*state.TokenRecord    // the token and its ancestors
@@ -70,6 +71,7 @@ func (d *Desk) newRequest(h *Holder) (*request, error) {
 			q.template.Task = q.chain[1].ID
 		}
 	}
+	_, q.ends, _ = d.state.Registered(q.template.Task)
 	return q, nil
 }
 
@@ -250,10 +252,8 @@ func (d *Desk) newAsk(q *request, condition, reason string) (ask *state.AskAppro
 	}
 	details := api.ApprovalDetails{
 		Token: token.ID, Subject: token.Subject, Owner: token.Owner, Agents: token.Agents, Audiences: []string{token.Audience},
-		Purpose: token.Purpose, Condition: condition, Conditions: q.conditions, AgentReason: reason,
+		Purpose: token.Purpose, Condition: condition, Conditions: q.conditions, TaskEnds: time.UnixMilli(q.ends).UTC(), AgentReason: reason,
 	}
-	_, ends, _ := d.state.Registered(r.Task)
-	details.TaskEnds = time.UnixMilli(ends).UTC()
 	if g := token.AsGrant(); g != nil {
 		details.Audiences = g.Audiences
 	}

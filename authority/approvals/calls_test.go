@@ -92,7 +92,7 @@ func TestDeskDischargesNoAttestation(t *testing.T) {
 	tp := demand("attested prod", onWrites)
 	tp[0].AnyMachine = true
 	token := must(r.root.Issue(t.Context(), api.IssueRequest{Audience: "corp", Subject: "s", Owner: "o", Purpose: "p", ThirdParty: tp})).Token
-	r.approved(token, "", api.ApprovalDecision{Approve: true, Task: true})
+	r.approved(token, "", wholeTask)
 	want(t, len(must(capability.Parse(r.ask(token, "").Token)).Missing()), 1)
 	moved := strings.Replace(string(must(capability.Parse(token)).Bytes()), "\x0ewrit:authority", "\x0d"+approval.Location, 1)
 	wantErr(t, errOf(r.post(api.ApprovalRequest{Token: must(capability.Decode([]byte(moved))).Text()})), capability.CodeDischargeInvalid)
@@ -192,7 +192,7 @@ func TestTaskApproval(t *testing.T) {
 	helper := must(run.Narrow("", nil, "for corp resource files/a"))
 	done := r.begin(helper, put)
 	id := r.waits(done)
-	wantErr(t, r.decide("bob", id, api.ApprovalDecision{Approve: true, Task: true}), nil)
+	wantErr(t, r.decide("bob", id, wholeTask), nil)
 	want(t, <-done, "ok")
 	r.passes(helper, "PUT /files/a two")
 	token := must(helper.Token(t.Context(), "corp"))
@@ -207,7 +207,7 @@ func TestTaskApproval(t *testing.T) {
 
 	whole := r.ask(text, "").Approvals[0].ID
 	wantErr(t, r.decide("bob", whole, yes), api.CodeInvalid)
-	wantErr(t, r.decide("bob", whole, api.ApprovalDecision{Approve: true, Task: true}), nil)
+	wantErr(t, r.decide("bob", whole, wholeTask), nil)
 	r.passes(r.run(text), "PUT /files/b x")
 }
 

@@ -53,7 +53,7 @@ func TestTwoOtherPeopleApprove(t *testing.T) {
 	wantErr(t, r.decide("bob", id, api.ApprovalDecision{Approve: true, Calls: 2}), nil)
 	wantErr(t, r.decide("bob2", id, yes), api.CodeConflict)
 	want(t, r.status(id), api.ApprovalPending)
-	wantErr(t, r.decide("carol", id, api.ApprovalDecision{Approve: true, Task: true}), nil)
+	wantErr(t, r.decide("carol", id, wholeTask), nil)
 	want(t, <-done, "ok")
 	want(t, must(r.root.Approval(t.Context(), id)).Calls, 2)
 	wantErr(t, r.decide("dave", id, api.ApprovalDecision{}), api.CodeConflict)

@@ -3,8 +3,10 @@ package approvals
 import (
 	"cmp"
 	"fmt"
+	"strings"
 
 	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/caveats"
 )
 
 // Standing describes the status of a request for people.
@@ -32,6 +34,15 @@ func Wish(info *api.ApprovalInfo) string {
 		return fmt.Sprintf("%s %s, and %d more", first.Action, first.Resource, more)
 	}
 	return first.Action + " " + first.Resource
+}
+
+// Limit describes a condition of a task. It leaves out the id of a budget's owner.
+func Limit(condition string) string {
+	words := strings.TrimPrefix(caveats.Describe(condition), "in a grant: tokens ")
+	if budget, _, shared := strings.Cut(words, ", shared with "); shared && strings.HasPrefix(condition, "max-") {
+		return budget + " over all renewals"
+	}
+	return words
 }
 
 // Spent describes the use of a budget. Services lease calls ahead, so the answer may be a range.

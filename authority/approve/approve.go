@@ -95,6 +95,11 @@ func await(ctx context.Context, c *client.Client, s *api.ApprovalStatus) error {
 			return err
 		}
 	}
+	return Outcome(s)
+}
+
+// Outcome returns nil for an approved request, and the error for one that has ended otherwise.
+func Outcome(s *api.ApprovalStatus) error {
 	e := &api.Error{Status: http.StatusForbidden}
 	switch s.Status {
 	case api.ApprovalApproved:

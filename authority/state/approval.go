@@ -52,6 +52,8 @@ type ApprovalRecord struct {
 	Votes  []ApprovalVote `cbor:"16,keyasint,omitempty"`
 	Calls  int            `cbor:"17,keyasint,omitempty"` // approved; 0: the whole task
 	Uses   []ApprovalUse  `cbor:"18,keyasint,omitempty"`
+	// AtConsent says that the grant does not exist yet, and that Task is the person's session.
+	AtConsent bool `cbor:"19,keyasint,omitempty"`
 }
 
 // ApprovalVote is one person's answer.
@@ -85,7 +87,7 @@ func (r *ApprovalRecord) Use(request Digest) int {
 
 // Usable reports whether the record gives a request a discharge. now is in Unix ms.
 func (r *ApprovalRecord) Usable(request Digest, now int64) bool {
-	return r.Status == api.ApprovalApproved && now < r.Ends && (r.Calls == 0 || len(r.Uses) < r.Calls || r.Use(request) >= 0)
+	return r.Status == api.ApprovalApproved && now < r.Ends && !r.AtConsent && (r.Calls == 0 || len(r.Uses) < r.Calls || r.Use(request) >= 0)
 }
 
 // Answers reports whether r stands in the way of an equal request: it is open, or was just denied.
@@ -260,7 +262,7 @@ func (r *ApprovalRecord) approve(now, taskEnds int64) {
 		}
 	}
 	r.Status, r.Ends = api.ApprovalApproved, taskEnds
-	if r.Calls == 1 {
+	if r.Calls == 1 || r.AtConsent {
 		r.Ends = min(taskEnds, now+ApprovalWait.Milliseconds())
 	} else if r.Calls > 1 {
 		r.Ends = min(taskEnds, now+approvedCalls.Milliseconds())
@@ -303,6 +305,29 @@ func (a *applier) useApprovals(h *Header, b *UseApprovals) (*[]*ApprovalRecord, 
 	return &all, nil
 }
 
+// AttachApproval moves an approval from a session to the grant that it was asked for.
+type AttachApproval struct {
+	ID    capability.TokenID `cbor:"1,keyasint"`
+	Grant capability.TokenID `cbor:"2,keyasint"`
+}
+
+func (a *applier) attachApproval(h *Header, b *AttachApproval) error {
+	r, details, err := readApproval(a.w.tx, b.ID)
+	if err != nil {
+		return err
+	}
+	a.settle(r, h.now())
+	grant := a.tokens.find(b.Grant)
+	if !r.AtConsent || r.Status != api.ApprovalApproved || h.now() >= r.Ends || grant == nil || grant.subject != nameHash(r.Subject) {
+		return refuse(api.CodeConflict, "the approval was used for another grant, or has ended")
+	}
+	a.w.put(bucketBroker, join([]byte{keyDetails}, r.ID[:]), join(b.Grant[:], details))
+	a.w.delete(bucketBroker, r.key())
+	r.Task, r.Ends, r.AtConsent = b.Grant, grant.notAfter, false
+	a.putApproval(h, r, auditRecord{Action: "approval-use"})
+	return nil
+}
+
 // RevokeApproval cancels a request or an approval, and revokes the tokens that may have its
 // discharges. Result: *RevokeResult.
 type RevokeApproval struct {
@@ -321,7 +346,7 @@ func (a *applier) revokeApproval(h *Header, b *RevokeApproval) (*RevokeResult, e
 		return &RevokeResult{Index: a.index, More: a.reachingBelow(nil)}, nil
 	}
 	result, reached := &RevokeResult{Index: a.index}, []string(nil)
-	if r.Status == api.ApprovalApproved && (r.Calls == 0 || len(r.Uses) > 0) {
+	if r.Status == api.ApprovalApproved && !r.AtConsent && (r.Calls == 0 || len(r.Uses) > 0) {
 		reason := "approval " + r.ID.String() + " was revoked"
 		for _, id := range a.discharged(r, h.now()) {
 			a.revokeDerived(h, a.tokens.find(id), reason)

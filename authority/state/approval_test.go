@@ -18,12 +18,12 @@ func askFor(task capability.TokenID, subject string, n int) *AskApproval {
 }
 
 func useOf(id capability.TokenID, request byte) *UseApprovals {
-	return &UseApprovals{IDs: []capability.TokenID{id}, Decisions: [][]byte{[]byte(`{"version":0}`)}, Request: Digest{request}, Summary: "s"}
+	return &UseApprovals{IDs: []capability.TokenID{id}, Decisions: [][]byte{[]byte(`{"version":0,"allow":true}`)}, Request: Digest{request}, Summary: "s"}
 }
 
 func TestGoldenApprovalCommands(t *testing.T) {
 	id := tokenID(epochStart, "t")
-	bodies := []any{askFor(id, "agent", 0), &DecideApproval{id, "p", true, 2, "n"}, useOf(id, 1), &RevokeApproval{id, "n"}}
+	bodies := []any{askFor(id, "agent", 0), &DecideApproval{id, "p", true, 2, "n"}, useOf(id, 1), &RevokeApproval{id, "n"}, &AttachApproval{id, id}}
 	golden(t, "testdata/commands-approvals.txt", numbered(Header{Kind: KindAskApproval, Stamp: epochStart, Actor: system}, len(bodies)), bodies)
 }
 

@@ -60,6 +60,7 @@ const (
 	KindDecideApproval Kind = 116
 	KindUseApprovals   Kind = 117
 	KindRevokeApproval Kind = 118
+	KindAttachApproval Kind = 119
 
 	// Secrets: 80 to 89.
 	KindPutSecret        Kind = 80
@@ -120,6 +121,7 @@ var kinds = [...]kind{
 	KindDecideApproval:    remembers((*applier).decideApproval),
 	KindUseApprovals:      returns((*applier).useApprovals),
 	KindRevokeApproval:    returns((*applier).revokeApproval),
+	KindAttachApproval:    changes((*applier).attachApproval),
 	KindPutSecret:         remembers((*applier).putSecret),
 	KindRemoveSecret:      remembers((*applier).removeSecret),
 	KindTakeTurn:          returns((*applier).takeTurn),

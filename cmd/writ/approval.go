@@ -17,7 +17,6 @@ import (
 	"github.com/writ-dev/writ/authority/operator"
 	"github.com/writ-dev/writ/authority/webhook"
 	"github.com/writ-dev/writ/capability"
-	"github.com/writ-dev/writ/caveats"
 )
 
 func newApproval(a *app) *cobra.Command {
@@ -204,7 +203,7 @@ func (a *app) printApproval(p *printer, r *api.ApprovalInfo) {
 	field("owner", r.Owner)
 	field("audience", strings.Join(r.Audiences, ", "))
 	for _, c := range r.Conditions {
-		field("limit", caveats.Describe(c))
+		field("limit", approvals.Limit(c))
 	}
 	for _, b := range r.Budgets {
 		field("budget", approvals.Spent(b))

@@ -188,6 +188,7 @@ func (c *call) find(r *http.Request) *routed.Problem {
 		return problem(http.StatusBadRequest, "bad_request", err.Error())
 	}
 	c.route, c.Action, c.Resource, c.Arguments = m.Route, m.Action, m.Resource, m.Arguments
+	c.Prepares = c.route.Git == description.GitRefs && c.Action != "read"
 	if c.route.Git == description.GitPush {
 		c.Each = readPush
 	}
@@ -260,7 +261,11 @@ func (c *call) needs() []guard.Permission {
 		return c.cover
 	}
 	req := c.grant.Request()
-	return []guard.Permission{{Action: req.Action, Resource: strings.Join(req.Resource, "/")}}
+	need := guard.Permission{Action: req.Action, Resource: strings.Join(req.Resource, "/")}
+	if c.Prepares {
+		need.Action = c.Action // the upstream demands it, even if the guard judged a read
+	}
+	return []guard.Permission{need}
 }
 
 // maxMasks bounds the sets that an upstream keeps. A GitHub App has a token for each repository.

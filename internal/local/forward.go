@@ -82,7 +82,7 @@ func (s *Side) forward(w http.ResponseWriter, r *http.Request, b *branch, u *des
 	failed := func(w http.ResponseWriter, _ *http.Request, err error) {
 		call.Status, call.Refused = failureOf(err)
 		b.report(call)
-		refuse(w, r, call.Status, call.Refused, err.Error())
+		refuse(w, r, call.Status, call.Refused, strings.TrimPrefix(err.Error(), call.Refused+": "))
 	}
 	token, err := b.run.Token(r.Context(), u.Audience)
 	if err != nil {

@@ -15,7 +15,6 @@ import (
 	"github.com/writ-dev/writ/authority/broker"
 	"github.com/writ-dev/writ/authority/broker/page"
 	"github.com/writ-dev/writ/capability"
-	"github.com/writ-dev/writ/caveats"
 	"github.com/writ-dev/writ/internal/approval"
 )
 
@@ -62,7 +61,7 @@ func (p *pages) view(info *api.ApprovalInfo) *view {
 		v.Body = strings.Split(strings.ReplaceAll(info.Call.Body, "\n\n", page.Visible("\n\n")), "\n")
 	}
 	for _, c := range info.Conditions {
-		v.Limits = append(v.Limits, caveats.Describe(c))
+		v.Limits = append(v.Limits, approvals.Limit(c))
 	}
 	for _, b := range info.Budgets {
 		v.Spent = append(v.Spent, approvals.Spent(b))

@@ -13,6 +13,7 @@ import (
 	"github.com/writ-dev/writ/authority/policy"
 	"github.com/writ-dev/writ/authority/trust"
 	"github.com/writ-dev/writ/caveats"
+	"github.com/writ-dev/writ/internal/approval"
 )
 
 // choices are the controls of the consent page, with the person's settings. The page and the
@@ -54,7 +55,11 @@ func newChoices(p *trust.Preview, answer url.Values) (c choices) {
 		}
 	}
 	for _, condition := range p.Require {
-		c.Limits = append(c.Limits, "only with this confirmation: "+condition)
+		words := "only with this confirmation: " + condition
+		if a, err := approval.Parse(condition); err == nil {
+			words = caveats.Describe(a.Placeholder())
+		}
+		c.Limits = append(c.Limits, words)
 	}
 	for _, audience := range p.Audiences {
 		if !p.Operator {

@@ -125,8 +125,9 @@ func (s *server) consent(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return s.ask(w, asked, session, answer, "Nothing was done: "+err.Error()+".")
 	}
-	if _, err := s.preview(r, q, session); err != nil {
+	p, err := s.preview(r, q, session)
+	if err != nil {
 		return s.refused(w, r, asked, session, answer, err)
 	}
-	return s.grant(w, r, q, session)
+	return s.askApprovers(w, r, q, session, p)
 }

@@ -61,6 +61,7 @@ func Mount(b *broker.Broker, derive http.Handler) {
 	s.json("POST /oauth/revoke", http.StatusOK, s.revoke)
 	b.Page("GET /oauth/authorize", s.authorize)
 	b.Page("POST /oauth/consent", s.consent)
+	b.Page("GET /oauth/waiting", s.wait)
 	s.mountDevice()
 }
 

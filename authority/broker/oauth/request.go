@@ -34,6 +34,8 @@ type wish struct {
 	ClientHost string        `json:",omitempty"`
 	Host       string        `json:",omitempty"` // of writ login, by its own account
 	Device     string        `json:",omitempty"` // set in the device flow
+
+	Approvals []capability.TokenID `json:",omitempty"` // see askApprovers
 }
 
 // request is an authorization request.

@@ -176,6 +176,9 @@ func (s *server) redeem(r *tokenRequest, c *code) (*api.ExchangeResponse, error)
 	if err != nil {
 		return nil, err
 	}
+	if err := s.Authority.Approvals().Attach(r.Context(), c.Approvals, grant.ID); err != nil {
+		return nil, errors.Join(err, s.Authority.EndGrant(r.Context(), grant.ID, "its approval could not be used"))
+	}
 	if r.client == loginClient {
 		return s.answer(grant)
 	}

@@ -21,6 +21,9 @@ type Call struct {
 	// arguments of each operation in the call. The token must allow all of them. A call
 	// with no operation is allowed for every known caller.
 	Each func(*http.Request) ([]capability.Fields, error)
+	// Prepares marks a call that only reads, before a call with Action. If Action needs an approval
+	// and the token may read, it counts as a read. So people are asked once, about the real call.
+	Prepares bool
 	// Meter, if set, prices the call. Without it, max-units denies.
 	Meter Meter
 	// BodyUnseen says that another proxy has the body. Caveats that bind the request deny.
