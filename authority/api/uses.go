@@ -23,6 +23,10 @@ type Use struct {
 	Agent   string             `json:"agent,omitempty"` // the first agent that acts for the subject
 	Owner   string             `json:"owner,omitempty"`
 	Grant   capability.TokenID `json:"grant,omitzero"` // the highest grant above the token
+	// Lent is set for a derived token, and for a narrowed bearer token: the agent may have passed it on.
+	Lent   bool   `json:"lent,omitempty"`
+	Undead bool   `json:"undead,omitempty"` // the token was revoked over a minute before the call
+	Spent  uint32 `json:"spent,omitempty"`  // millionths of the grant's budget
 
 	// The other fields are only the service's word.
 	Token    capability.TokenID  `json:"token,omitzero"`

@@ -79,6 +79,12 @@ type auditRecord struct {
 	Flow     string   `json:"flow,omitempty"`
 	Session  string   `json:"session,omitempty"`  // in which the person agreed
 	Workload string   `json:"workload,omitempty"` // that brought the subject's token
+
+	// Detectors. Kind is the finding's action.
+	Finding   uint64             `json:"finding,omitempty"`
+	Detector  string             `json:"detector,omitempty"`
+	AgentName string             `json:"agent_name,omitempty"`
+	Watch     *api.WatchSettings `json:"watch,omitempty"`
 }
 
 type expiredCounts struct {

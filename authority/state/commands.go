@@ -79,6 +79,11 @@ const (
 	KindSetTrust     Kind = 90
 	KindPutAgent     Kind = 91
 	KindDisableAgent Kind = 92
+
+	// Detectors: 135 to 144.
+	KindSetWatch Kind = 135
+	KindFind     Kind = 136
+	KindResume   Kind = 137
 )
 
 // kind is one row of the table of commands: the body of a command, and the function that
@@ -130,6 +135,9 @@ var kinds = [...]kind{
 	KindSetTrust:          remembers((*applier).setTrust),
 	KindPutAgent:          remembers((*applier).putAgent),
 	KindDisableAgent:      remembers((*applier).disableAgent),
+	KindSetWatch:          remembers((*applier).setWatch),
+	KindFind:              returns((*applier).find),
+	KindResume:            remembers((*applier).resume),
 	KindSetMember:         returns((*applier).setMember),
 	KindRemoveMember:      returns((*applier).removeMember),
 	KindAddJoinToken:      remembers((*applier).addJoinToken),

@@ -89,6 +89,7 @@ type memory struct {
 	budgets     int
 	events      events
 	hashes      hashRing
+	findings    findings
 	cluster     cluster
 	set         *revocation.Set // the same revocations, for this node's verifiers: they look them up without the Machine's lock
 }
@@ -126,7 +127,7 @@ func newMemory(events int, set *revocation.Set) *memory {
 		tokens: newTokenIndex(), revoked: newRevoked(), services: make(map[string]*ServiceRecord),
 		keys: make(map[keyName]SealedKey), generations: make(map[string][]GenerationRecord),
 		trust: new(TrustRecord), agents: make(map[string]agentEntry),
-		events: newEvents(events), cluster: newCluster(),
+		events: newEvents(events), cluster: newCluster(), findings: newFindings(),
 	}
 }
 

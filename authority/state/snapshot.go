@@ -344,7 +344,7 @@ func (m *memory) loadRecord(bucket, k, v []byte) error {
 		}
 		m.generations[string(k)] = r
 	case string(bucketBroker):
-		return m.loadTrust(k, v)
+		return errors.Join(m.loadTrust(k, v), m.findings.load(k, v))
 	case string(bucketAttest):
 		return loadAttest(k, v)
 	case string(bucketSecrets):

@@ -165,6 +165,9 @@ func (a *applier) issue(h *Header, b *Issue) (*TokenRecord, error) {
 	if err := a.checkAdmission(h, r); err != nil {
 		return nil, err
 	}
+	if err := a.checkPaused(r); err != nil {
+		return nil, err
+	}
 	a.register(h, r)
 	detail := auditRecord{
 		Action: "issue", Token: r.ID.String(), Audience: r.Audience, Subject: r.Subject, Owner: r.Owner, Purpose: r.Purpose,

@@ -1,0 +1,227 @@
+package state
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/capability"
+)
+
+func TestGoldenFindings(t *testing.T) {
+	bodies := []any{
+		&api.WatchSettings{DryRun: true, SkipTrial: true, Rules: []api.WatchRule{{Detector: "rate", Audience: "a", Subject: "s", Agent: "g", Action: api.WatchStop, Threshold: 1}}},
+		&Find{
+			"rate", api.Watched{Subject: "s", Agent: "g", Audience: "a"},
+			api.FindingEvidence{Summary: "s", Service: "v", Token: bits("t"), Branch: bits("b"), Call: "c", Unproven: true}, 1, 2, true,
+		},
+		&Resume{1, "r"},
+	}
+	golden(t, "testdata/commands-findings.txt", numbered(Header{Kind: KindSetWatch, Stamp: epochStart, Actor: system}, len(bodies)), bodies)
+}
+
+// watching returns a rig whose detectors all have one action.
+func watching(t *testing.T, action api.WatchAction) *rig {
+	r := formed(t)
+	r.must(KindSetWatch, &api.WatchSettings{Rules: []api.WatchRule{{Action: action}}})
+	return r
+}
+
+func (r *rig) report(audience, subject string) *Find {
+	return &Find{Detector: "probe", Watched: api.Watched{Subject: subject, Audience: audience}, Evidence: api.FindingEvidence{Summary: "8 refusals"}, At: r.stamp + 1}
+}
+
+func (r *rig) finds(f *Find, want api.WatchAction) {
+	r.t.Helper()
+	if got := r.must(KindFind, f).(*FindResult).Action; got != want {
+		r.t.Fatalf("%+v: %s, want %s", f, got, want)
+	}
+}
+
+func TestStopAndResume(t *testing.T) {
+	r := watching(t, api.WatchStop)
+	own, elsewhere, other := r.issue("own", "corp", "alice"), r.issue("elsewhere", "mail", "alice"), r.issue("other", "corp", "bob")
+	derived := r.derive("derived", own, "own/tail")
+	sibling := r.record("sibling", "corp", "alice")
+	sibling.Agents = []string{"client:editor"}
+	r.must(KindIssue, &Issue{Record: sibling})
+
+	first, records := r.report("corp", "alice"), len(r.trail.records)
+	r.finds(first, api.WatchStop)
+	r.finds(first, api.WatchStop) // the second keeper
+	if got := r.trail.records[records:]; len(got) != 1 || !bytes.Contains(got[0], []byte(`"evidence":{"summary":"8 refusals"}`)) || !bytes.Contains(got[0], []byte(own.String())) {
+		t.Errorf("audit: %s", got)
+	}
+	for id, want := range map[capability.TokenID]bool{own: true, derived: true, elsewhere: false, other: false, sibling.ID: false} {
+		if r.m.IsRevoked(id, nil) != want || (r.m.RevokedAt(id, capability.BranchID{}) != 0) != want {
+			t.Errorf("%s: revoked is not %v", id, want)
+		}
+	}
+
+	// The stop outlasts quiet hours, a snapshot, and the answer to an alert.
+	r.stamp += 10 * FindingQuiet.Milliseconds()
+	restored := openMachine(t, nil)
+	must(0, restored.Restore(bytes.NewReader(persist(t, r.m))))
+	if !reflect.DeepEqual(restored.mem.findings, r.m.mem.findings) {
+		t.Error("the snapshot has other findings")
+	}
+	r.m = restored
+	alert := r.report("corp", "alice")
+	alert.Evidence.Unproven = true
+	r.finds(alert, api.WatchAlert)
+	r.must(KindResume, &Resume{2, "harmless"})
+	r.refused(api.CodePaused, KindIssue, &Issue{Record: r.record("next", "corp", "alice")})
+	r.issue("mail", "mail", "alice")
+
+	r.must(KindResume, &Resume{1, "harmless"})
+	if again := r.must(KindResume, &Resume{1, "again"}).(*ResumeResult); len(again.Findings) != 0 {
+		t.Error("a finding was answered twice")
+	}
+	r.refused(api.CodeNotFound, KindResume, &Resume{9, "unknown"})
+	r.finds(first, api.WatchOff) // a keeper that was cut off
+	r.finds(r.report("corp", "alice"), api.WatchAlert)
+	r.issue("next", "corp", "alice")
+	r.stamp += excusedFor.Milliseconds()
+	r.finds(r.report("corp", "alice"), api.WatchStop)
+	if m, _ := r.replay(3); hashOf(m) != hashOf(r.m) {
+		t.Error("a replay gives another state")
+	}
+}
+
+func TestStopOfManyTokens(t *testing.T) {
+	r := watching(t, api.WatchStop)
+	r.m.step = stepSize{2, 4}
+	var ids []capability.TokenID
+	for i := range 9 {
+		ids = append(ids, r.issue(fmt.Sprint(i), "corp", "alice"))
+	}
+	if !r.must(KindFind, r.report("corp", "alice")).(*FindResult).More {
+		t.Fatal("one command revoked all")
+	}
+	for r.m.Reaching() {
+		r.must(KindReach, &Reach{})
+	}
+	for _, id := range ids {
+		if !r.m.IsRevoked(id, nil) {
+			t.Error("a token is left")
+		}
+	}
+}
+
+func TestSlowLeases(t *testing.T) {
+	r := formed(t)
+	leased := func(subject string) (calls uint64) {
+		id := r.issue("token", "corp", subject)
+		for i := range 2 * slowCalls {
+			got, err := r.do(KindLease, &Lease{
+				ID: bits(fmt.Sprint(id, i)), Token: id, Chain: []capability.BranchID{{1}}, Path: []PathPoint{{capability.BranchID{1}, 1 << 20}}, Want: 50, Lessee: SystemActor,
+			})
+			if err == nil {
+				calls += got.(*LeaseResult).Granted
+			} else if !errors.Is(err, capability.CodeRateLimited) {
+				t.Fatal(err)
+			}
+		}
+		return calls
+	}
+	got := []uint64{leased("alice")}
+	r.finds(r.report("corp", "alice"), api.WatchSlow)
+	got = append(got, leased("alice"), leased("alice"), leased("bob"))
+	if old := must(r.m.LeasesAt(r.report("corp", "alice").Watched, r.stamp)); len(old) != 2*slowCalls {
+		t.Errorf("%d leases to ask back", len(old))
+	}
+	r.stamp += slowWindow.Milliseconds()
+	got = append(got, leased("alice"))
+	r.stamp += FindingQuiet.Milliseconds()
+	if got = append(got, leased("alice")); fmt.Sprint(got) != "[1000 10 0 1000 10 1000]" {
+		t.Error(got)
+	}
+}
+
+func TestFindingsThatOnlyAlert(t *testing.T) {
+	for because, prepare := range map[string]func(*rig, *Find){
+		"dry run":        func(r *rig, _ *Find) { r.must(KindSetWatch, &api.WatchSettings{DryRun: true}) },
+		"first 7 days":   func(_ *rig, f *Find) { f.Trial = true },
+		"another caller": func(_ *rig, f *Find) { f.Evidence.Unproven = true },
+		"only people":    func(_ *rig, f *Find) { f.Watched.Audience = api.AdminAudience },
+		"max-calls":      func(r *rig, f *Find) { f.Evidence.Token = r.issue("t", "corp", "alice") },
+		"has ended":      func(_ *rig, f *Find) { f.Detector = "copied" },
+	} {
+		r := formed(t)
+		f := r.report("corp", "alice")
+		prepare(r, f)
+		r.finds(f, api.WatchAlert)
+		if got := r.m.Findings(api.FindingQuery{}, r.stamp).Findings[0]; !strings.Contains(got.Because, because) {
+			t.Errorf("%s: %+v", because, got)
+		}
+	}
+}
+
+func TestEndTokenReachesOnlyTheEvidence(t *testing.T) {
+	r := watching(t, api.WatchStop)
+	f := r.report("corp", "alice")
+	f.Detector, f.Evidence.Unproven, f.Evidence.Branch = "copied", true, bits("subagent")
+	f.Evidence.Token = r.issue("mail", "mail", "alice")
+	r.refused(api.CodeInvalid, KindFind, f)
+	for _, name := range []string{"first", "second"} {
+		f.Evidence.Token = r.issue(name, "corp", "alice")
+		r.finds(f, api.WatchEndToken)
+		if r.m.IsRevoked(f.Evidence.Token, nil) || !r.m.IsRevoked(f.Evidence.Token, []capability.BranchID{f.Evidence.Branch}) {
+			t.Error("not exactly the branch was revoked")
+		}
+	}
+}
+
+// A service that lies about all its callers stops only a few, and disarms nothing elsewhere.
+func TestLyingServiceMeetsTheBrakes(t *testing.T) {
+	for agents, stops := range map[uint32]int{10: crowdSubjects - 1, 200: 9, 100_000: maxStopped} {
+		r := watching(t, api.WatchStop)
+		for i := range 60 {
+			f := r.report("liar", fmt.Sprint("agent-", i))
+			f.Agents, f.Evidence.Unproven = agents, i < 30
+			r.must(KindFind, f)
+		}
+		if got := r.m.OpenFindings(r.stamp)[api.WatchStop]; got != stops {
+			t.Errorf("%d of %d agents were stopped, want %d", got, agents, stops)
+		}
+		r.finds(r.report("corp", "agent-1"), api.WatchStop)
+	}
+}
+
+func TestFindingsAreBounded(t *testing.T) {
+	r := formed(t)
+	r.finds(r.report("corp", "early"), api.WatchSlow)
+	flood := func(n int, name func(i int) api.Watched) (taken int) {
+		r.stamp += FindingQuiet.Milliseconds()
+		for i := 0; i < n; {
+			var commands [][]byte
+			for ; len(commands) < 100; i++ {
+				f := &Find{Detector: "new", Watched: name(i), Evidence: api.FindingEvidence{Summary: "lie"}}
+				commands = append(commands, encode(t, Header{Kind: KindFind, Stamp: r.stamp, Actor: system}, f))
+			}
+			r.apply(commands...)
+		}
+		return r.m.OpenFindings(r.stamp)[api.WatchAlert]
+	}
+	if n := flood(100, func(i int) api.Watched { return api.Watched{Subject: "s", Agent: fmt.Sprint(i), Audience: "liar"} }); n != maxOfSubject {
+		t.Errorf("one subject has %d findings", n)
+	}
+	for range 10 {
+		if n := flood(1000, func(i int) api.Watched { return api.Watched{Subject: fmt.Sprint(i), Audience: "liar"} }); n != maxFindings/9+1 {
+			t.Fatalf("one audience has %d findings", n)
+		}
+	}
+	if all := r.m.mem.findings.all; len(all) != maxFindings || all[0].ID != 1 {
+		t.Errorf("%d findings, from %d on", len(all), all[0].ID)
+	}
+	r.finds(r.report("liar", "alice"), api.WatchSlow)
+	r.finds(r.report("corp", "alice"), api.WatchSlow)
+	page := r.m.Findings(api.FindingQuery{}, r.stamp)
+	if next := r.m.Findings(api.FindingQuery{Before: page.Next}, r.stamp); next.Findings[0].ID != page.Findings[DefaultPage-1].ID-1 {
+		t.Error("the pages do not join")
+	}
+}
