@@ -147,6 +147,10 @@ func (a *Authority) exchange(ctx context.Context, c Call, from netip.Addr, req *
 		return nil, err
 	}
 	m.input.Origin.Flow, m.record.Refreshes = flow, spends
+	// A stopped agent's retries must not use up the exchanges that its other audiences need.
+	if err := a.machine.CheckPaused(&m.record); err != nil {
+		return nil, serviceError(err)
+	}
 	o := a.machine.Origin(c.Token)
 	if wait := a.exchanges.take(o.Payer, o.Run, m.size(), 0, a.cfg.Boot()); wait > 0 {
 		return nil, &api.Error{

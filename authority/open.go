@@ -44,6 +44,7 @@ type Authority struct {
 	store    *raftstore.Store
 	trail    *audit.Trail
 	uses     *uses.Keeper
+	watch    Watch
 	keys     *keyring.Keyring
 	checker  *caveats.Checker
 	proposer *propose.Proposer
@@ -413,6 +414,7 @@ func (a *Authority) start(ctx context.Context) error {
 	if err := a.startUses(running); err != nil {
 		return err
 	}
+	a.watch.start(running, a)
 	a.work.Go(func() { a.approvals.Run(running, a.cfg.ApprovalWebhook, a.cfg.Logger) })
 	a.work.Go(func() { a.fresh.Run(running) })
 	a.work.Go(func() { a.drive(running) })

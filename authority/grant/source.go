@@ -59,7 +59,7 @@ type source struct {
 	exchange func(context.Context) (*Token, error)
 
 	mu       sync.Mutex
-	token    *Token        // nil: none yet, or the grant has ended
+	token    *Token        // nil: none yet, or the grant has ended or is paused
 	err      error         // of the last exchange
 	failures int           // in a row
 	busy     bool          // an exchange is in progress
@@ -166,7 +166,7 @@ func (s *source) finish(t *Token, err error) {
 			s.due = t.ends // the grant ends then, so no token would last longer
 		}
 		s.token, s.failures, s.due = t, 0, max(s.due, s.mayAsk)
-	case ended(err):
+	case ended(err), errors.Is(err, api.CodePaused): // a stop has revoked the token; the next caller asks again
 		s.token = nil
 	default:
 		s.failures++

@@ -31,7 +31,7 @@ type forwardedKey struct{}
 
 // local reports whether any node can answer the call.
 func (rt *route) local() bool {
-	return rt.method == http.MethodGet || slices.Contains([]string{"registered", "reportUses", "verify", "signBinding", "oauthIntrospect"}, rt.id)
+	return rt.method == http.MethodGet || slices.Contains([]string{"registered", "reportUses", "tryDetectors", "verify", "signBinding", "oauthIntrospect"}, rt.id)
 }
 
 // forward sends the call to the leader. It returns nil if this node answers the call

@@ -221,7 +221,7 @@ func (b *builder) fields(t reflect.Type, props object, required *[]any) {
 // changes reports whether a retry needs a request id.
 func (rt *route) changes() bool {
 	return rt.method == "DELETE" || rt.method == "POST" && rt.response != reflect.TypeFor[struct{}]() &&
-		!slices.Contains([]string{"registered", "verify", "signBinding", "oauthIntrospect", "beginAttestation", "finishAttestation", "feed"}, rt.id)
+		!slices.Contains([]string{"registered", "tryDetectors", "verify", "signBinding", "oauthIntrospect", "beginAttestation", "finishAttestation", "feed"}, rt.id)
 }
 
 // readDocs reads the comments on the types and fields of package api, and of the messages

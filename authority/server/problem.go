@@ -78,6 +78,7 @@ var statusOf = map[api.Code]int{
 	api.CodeSignIn:         http.StatusForbidden,
 	api.CodeAttestation:    http.StatusForbidden,
 	api.CodeNotApprover:    http.StatusForbidden,
+	api.CodePaused:         http.StatusForbidden,
 	api.CodeChallenge:      http.StatusConflict,
 
 	capability.CodeUnavailable:      http.StatusServiceUnavailable,

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -37,6 +38,14 @@ func (k *Keeper) Erase(ctx context.Context) (pending []string) {
 	return pending
 }
 
+// OnErase sets a function that deletes other data about forgotten subjects. It gets the time up to which
+// each is forgotten (Unix ms), after each change of that list and once a minute.
+func (k *Keeper) OnErase(f func(until map[string]int64) error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.onErase = f
+}
+
 func (k *Keeper) hearErase(ctx context.Context, _ string, _ []byte) ([]byte, error) {
 	if !k.cfg.CatchUp(ctx) {
 		return nil, errBehind
@@ -45,7 +54,7 @@ func (k *Keeper) hearErase(ctx context.Context, _ string, _ []byte) ([]byte, err
 }
 
 // erase rewrites this node's files. The file "erased" has a hash of the list for which that is done.
-func (k *Keeper) erase(ctx context.Context) error {
+func (k *Keeper) erase(ctx context.Context) (err error) {
 	select {
 	case k.erasing <- struct{}{}:
 		defer func() { <-k.erasing }()
@@ -58,7 +67,11 @@ func (k *Keeper) erase(ctx context.Context) error {
 	}
 	k.mu.Lock()
 	k.forgotten = gone // for rows that are still on their way
+	also := k.onErase
 	k.mu.Unlock()
+	if also != nil {
+		defer func() { err = errors.Join(err, also(gone)) }()
+	}
 	path, sum := filepath.Join(k.cfg.Dir, "erased"), sha256.Sum256(fmt.Append(nil, gone)) // fmt sorts the keys
 	if done, _ := os.ReadFile(path); bytes.Equal(done, sum[:]) || k.store.size() == 0 {
 		return nil

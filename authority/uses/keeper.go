@@ -42,6 +42,7 @@ type Registry interface {
 	Registered(capability.TokenID) (capability.BranchID, int64, bool)
 	Token(capability.TokenID) (*state.TokenRecord, error)
 	Origin(capability.TokenID) state.Origin
+	RevokedAt(capability.TokenID, capability.BranchID) int64
 	ForgottenUses() ([]state.Forgotten, error)
 }
 
@@ -81,6 +82,7 @@ type Keeper struct {
 	seen      recent[string, rowSet]
 	observers []func([]api.Use, bool)
 	forgotten forgotten
+	onErase   func(until map[string]int64) error
 	closed    bool
 
 	erasing chan struct{} // full while files are rewritten

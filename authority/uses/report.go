@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/internal/peers"
+	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/internal/report"
 )
@@ -102,7 +104,23 @@ func (k *Keeper) Report(ctx context.Context, service, audience string, b *report
 type token struct {
 	audience, subject, agent, owner string
 	grant                           capability.TokenID
-	holder                          bool
+	holder, derived                 bool
+	tail                            capability.BranchID
+	budgets                         []state.OwnedBudget // of its grant
+}
+
+// spent returns the largest part of a budget that accepted calls took, in millionths. Only the outermost
+// budget of a unit counts: a holder may add a small one for a short task.
+func (t *token) spent(u *api.Use) uint32 {
+	part := func(unit string, amount uint64) float64 {
+		for _, b := range t.budgets {
+			if b.Unit == unit {
+				return min(1, float64(amount)/float64(max(1, b.Limit)))
+			}
+		}
+		return 0
+	}
+	return uint32(math.Round(1e6 * max(part("", u.Count), part(u.Unit, u.Cost))))
 }
 
 // token returns nil for an unknown token. It remembers a token for a while after the registry has
@@ -121,6 +139,7 @@ func (k *Keeper) token(id capability.TokenID) (*token, error) {
 		return nil, cmp.Or(err, error(errBehind)) // memory is a moment ahead of the state's file
 	}
 	t := &token{audience: r.Audience, subject: r.Subject, owner: r.Owner, grant: k.cfg.Registry.Origin(id).Grant, holder: len(r.Holders) > 0}
+	t.derived, t.tail, t.budgets = len(r.Actors) > 0, r.Tail, r.Budgets
 	if len(r.Agents) > 0 {
 		t.agent = r.Agents[0]
 	}
@@ -173,6 +192,14 @@ func (k *Keeper) resolve(ctx context.Context, service, audience string, b *repor
 		}
 		if t != nil {
 			u.Subject, u.Agent, u.Owner, u.Grant, u.Holder = t.subject, t.agent, t.owner, t.grant, t.holder || r.Holder
+			u.Lent = t.derived || !t.holder && r.Branch != t.tail
+			switch capability.Code(u.Code) {
+			case "":
+				u.Spent = t.spent(&u)
+			case capability.CodeRevoked:
+				at := k.cfg.Registry.RevokedAt(r.Token, r.Branch)
+				u.Undead = at != 0 && u.Time.Sub(time.UnixMilli(at)) > time.Minute
+			}
 		}
 		rows = append(rows, u)
 	}

@@ -13,13 +13,15 @@ import (
 // In files and between nodes, a row is a fixed head and then its texts, each after its length in
 // two bytes. Numbers are big-endian. The form is permanent.
 //
-//	time in Unix ms 8, span 4, count 8, cost 8, flags 1, token 16, grant 16, branch 16, client 16
-const rowHead = 93
+//	time in Unix ms 8, span 4, count 8, cost 8, flags 1, token 16, grant 16, branch 16, client 16, spent 4
+const rowHead = 97
 
 const (
 	flagHolder = 1 << iota
 	flagProven
 	flagClient
+	flagLent
+	flagUndead
 )
 
 var errDamaged = errors.New("uses: damaged rows")
@@ -31,7 +33,7 @@ func texts(u *api.Use) [15]*string {
 
 func appendRow(b []byte, u *api.Use) []byte {
 	var flags byte
-	for i, set := range [...]bool{u.Holder, u.Proven, u.Client.IsValid()} {
+	for i, set := range [...]bool{u.Holder, u.Proven, u.Client.IsValid(), u.Lent, u.Undead} {
 		if set {
 			flags |= 1 << i
 		}
@@ -40,6 +42,7 @@ func appendRow(b []byte, u *api.Use) []byte {
 	b = be.AppendUint32(be.AppendUint64(b, uint64(u.Time.UnixMilli())), u.SpanMillis)
 	b = append(be.AppendUint64(be.AppendUint64(b, u.Count), u.Cost), flags)
 	b = append(append(append(append(b, u.Token[:]...), u.Grant[:]...), u.Branch[:]...), client[:]...)
+	b = be.AppendUint32(b, u.Spent)
 	for _, s := range texts(u) {
 		b = append(be.AppendUint16(b, uint16(len(*s))), *s...)
 	}
@@ -58,6 +61,7 @@ func eachRow(b []byte, f func(u *api.Use, encoded []byte)) error {
 		u = api.Use{
 			Time: time.UnixMilli(int64(be.Uint64(b))).UTC(), SpanMillis: be.Uint32(b[8:]), Count: be.Uint64(b[12:]), Cost: be.Uint64(b[20:]),
 			Holder: b[28]&flagHolder != 0, Proven: b[28]&flagProven != 0, Token: [16]byte(b[29:]), Grant: [16]byte(b[45:]), Branch: [16]byte(b[61:]),
+			Lent: b[28]&flagLent != 0, Undead: b[28]&flagUndead != 0, Spent: be.Uint32(b[93:]),
 		}
 		if b[28]&flagClient != 0 {
 			u.Client = report.Network(netip.AddrFrom16([16]byte(b[77:])))

@@ -144,6 +144,8 @@ func failureOf(err error, denied errorCode) *failure {
 	case errors.As(e.Err, &f.Error):
 	case status == http.StatusInternalServerError:
 		f.Error, f.status = "server_error", status
+	case e.Code == api.CodePaused: // the client must keep its refresh token
+		f.Error, f.status, f.retry = "temporarily_unavailable", http.StatusServiceUnavailable, time.Minute
 	case status >= http.StatusTooManyRequests:
 		f.Error, f.status, f.retry = "temporarily_unavailable", status, max(e.RetryAfter, time.Second)
 	case e.Code == api.CodeInvalid || e.Code == capability.CodeTooLarge:

@@ -42,6 +42,9 @@ const (
 	MethodPeers     = raftstore.FirstMethod + 5 // → []api.ClusterPeer: the members
 	MethodRoot      = raftstore.FirstMethod + 6 // RootRequest → keyring.Bootstrapped
 	MethodRekey     = raftstore.FirstMethod + 7 // state.RekeyMember of the caller, without its Wrap → nothing
+
+	MethodFinding  = raftstore.FirstMethod + 16 // state.Find → whether the state took it
+	MethodProfiles = raftstore.FirstMethod + 17 // see package watch
 )
 
 // RootRequest asks the leader for a new root token.

@@ -1,0 +1,196 @@
+package watch_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/writ-dev/writ/authority"
+	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/authoritytest"
+	"github.com/writ-dev/writ/authority/client"
+	"github.com/writ-dev/writ/authority/grant"
+	"github.com/writ-dev/writ/authority/operator"
+	"github.com/writ-dev/writ/authority/replica"
+	"github.com/writ-dev/writ/capability"
+	"github.com/writ-dev/writ/capability/revocation"
+	"github.com/writ-dev/writ/caveats/pop"
+	"github.com/writ-dev/writ/guard"
+	"github.com/writ-dev/writ/internal/report"
+	"github.com/writ-dev/writ/internal/wait"
+)
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func eventually(t *testing.T, what string, done func() bool) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if wait.Until(ctx, 20*time.Millisecond, done) != nil {
+		t.Fatal("never: " + what)
+	}
+}
+
+// awaitFinding returns the newest finding once there are n.
+func awaitFinding(t *testing.T, root *operator.Client, n int) (f api.Finding) {
+	t.Helper()
+	eventually(t, "a finding", func() bool {
+		list, err := root.Findings(t.Context(), api.FindingQuery{All: true})
+		if err == nil && len(list.Findings) == n {
+			f = list.Findings[0]
+		}
+		return f.ID != 0
+	})
+	return f
+}
+
+// agent has a grant that reads one file at a guarded service.
+type agent struct {
+	*grant.Run
+	url string
+}
+
+func newAgent(t *testing.T, root *operator.Client, config func(string) client.Config, r *replica.Replica) *agent {
+	g := must(guard.New(r.Verifier(), guard.Logger(slog.New(slog.DiscardHandler)), guard.Possession(must(pop.New(pop.Config{UnsafeTrustHost: true})))))
+	g.HandleFunc("GET /{name}", guard.Route{Action: "read", Resource: "{name}"}, func(http.ResponseWriter, *http.Request) {})
+	s := httptest.NewServer(must(g.Build()))
+	t.Cleanup(s.Close)
+	key, audiences := must(pop.GenerateKey(pop.Ed25519)), []string{"corp", "mail"}
+	cfg := config(must(grant.New(t.Context(), root.Client, api.GrantRequest{
+		Audiences: audiences, Subject: "agent-42", Owner: "alice", Purpose: "test", Holder: key.HolderKey().String(),
+		Caveats: grant.For(audiences, "resource readme", "max-calls 400"),
+	})).Token)
+	cfg.Prover = key
+	run := must(grant.Open(t.Context(), grant.Config{Authority: cfg}))
+	t.Cleanup(func() { _ = run.Close(context.Background()) })
+	return &agent{run, s.URL}
+}
+
+func (a *agent) read(name string) (status int, err error) {
+	resp, err := a.Client("corp").Get(a.url + "/" + name)
+	if err != nil {
+		return 0, err
+	}
+	return resp.StatusCode, resp.Body.Close()
+}
+
+func (a *agent) gets(t *testing.T, name string, want int) {
+	t.Helper()
+	eventually(t, fmt.Sprint(want, " for ", name), func() bool { status, _ := a.read(name); return status == want })
+}
+
+func TestStopOverAFailover(t *testing.T) {
+	t.Parallel()
+	ctx, c := t.Context(), authoritytest.StartCluster(t, 3)
+	root := c.Root()
+	defer root.Close()
+	must(0, root.SetDetectors(ctx, api.WatchSettings{SkipTrial: true, Rules: []api.WatchRule{{Action: api.WatchStop}}}))
+	a := newAgent(t, root, c.Config, c.Replica(t, "files", "corp"))
+	a.gets(t, "readme", 200)
+
+	// A thief without the key causes only an alert.
+	stolen := must(a.Token(ctx, "corp"))
+	for i := range 20 {
+		req := must(http.NewRequest("GET", fmt.Sprint(a.url, "/stolen", i), nil))
+		req.Header.Set("Authorization", "Bearer "+stolen.Text)
+		eventually(t, "a refusal", func() bool {
+			resp := must(http.DefaultClient.Do(req))
+			return resp.Body.Close() == nil && resp.StatusCode < 500
+		})
+	}
+	if f := awaitFinding(t, root, 1); f.Action != api.WatchAlert || !f.Evidence.Unproven {
+		t.Fatalf("%+v", f)
+	}
+
+	for i := range 8 {
+		a.gets(t, fmt.Sprint("secret", i), 403)
+	}
+	must(0, must(c.Leader(ctx)).Kill())
+	f := awaitFinding(t, root, 2)
+	if f.Action != api.WatchStop || f.Evidence.Token != stolen.ID || f.Evidence.Service != "files" {
+		t.Fatalf("%+v", f)
+	}
+	eventually(t, "paused", func() bool { _, err := a.read("readme"); return errors.Is(err, api.CodePaused) })
+	must(a.Token(ctx, "mail"))
+
+	follower := must(c.Followers(ctx))[0]
+	must(0, follower.Authority.Watch().Alert(ctx, "signals", "corp", "silent"))
+	for threshold, want := range map[uint32]int{8: 2, 21: 0} {
+		r := api.WatchTryRequest{Settings: api.WatchSettings{Rules: []api.WatchRule{{Detector: "probe", Threshold: threshold}}}}
+		if got := must(follower.Root().TryDetectors(ctx, r)); len(got.Findings) != want {
+			t.Errorf("a replay with %d: %+v", threshold, got)
+		}
+	}
+	must(0, follower.Root().Resume(ctx, api.ResumeRequest{Finding: f.ID, Reason: "a wrong path"}))
+	a.gets(t, "readme", 200)
+}
+
+func TestBurningAgentIsSlowed(t *testing.T) {
+	t.Parallel()
+	ctx, n := t.Context(), authoritytest.Start(t)
+	root := n.Root()
+	defer root.Close()
+	must(0, root.SetDetectors(ctx, api.WatchSettings{SkipTrial: true}))
+	a := newAgent(t, root, n.Config, n.Replica(t, "files", "corp"))
+	for range 201 {
+		a.gets(t, "readme", 200)
+	}
+	f := awaitFinding(t, root, 1)
+	if f.Detector != "burn" || f.Action != api.WatchSlow {
+		t.Fatalf("%+v", f)
+	}
+	a.gets(t, "readme", 429)
+	must(0, root.Resume(ctx, api.ResumeRequest{Finding: f.ID, Reason: "planned"}))
+	for range 30 {
+		a.gets(t, "readme", 200)
+	}
+}
+
+// The registry says whether a token was passed on, and when it was revoked.
+func TestNarrowedAndRevokedTokens(t *testing.T) {
+	t.Parallel()
+	var later atomic.Int64
+	now := func() time.Time { return time.Now().Add(time.Duration(later.Load())) }
+	ctx, n := t.Context(), authoritytest.Start(t, authoritytest.Options{Authority: func(c *authority.Config) {
+		c.Clock, c.Boot = now, func() int64 { return now().UnixNano() }
+	}})
+	root, token := n.Root(), n.Mint(t, "corp", "agent", "max-calls 100")
+	defer root.Close()
+	must(0, root.SetDetectors(ctx, api.WatchSettings{SkipTrial: true}))
+	send := func(sequence uint64, code capability.Code) {
+		b := &report.Batch{Sequence: sequence, Start: now().UnixMilli()}
+		for i := range 10 {
+			b.Rows = append(b.Rows, report.Row{
+				Token: token.ID, Branch: capability.BranchID{1}, Holder: true, Proven: true, Code: string(code), Resource: fmt.Sprint("\x1b[2J\n", i), Count: uint32(sequence),
+			})
+		}
+		must(0, n.Authority.Uses().Report(ctx, "files", "corp", b))
+	}
+	send(1, capability.CodeResourceDenied)
+	if f := awaitFinding(t, root, 1); f.Action != api.WatchAlert || strings.ContainsAny(f.Evidence.Call, "\x1b\n") {
+		t.Errorf("%+v", f)
+	}
+	must(root.Revoke(ctx, revocation.Revocation{Kind: revocation.Token, Token: token.ID, Reason: "test"}))
+	send(2, capability.CodeRevoked)
+	later.Store(int64(61 * time.Second))
+	send(11, capability.CodeRevoked)
+	if f := awaitFinding(t, root, 2); f.Detector != "undead" || !strings.HasPrefix(f.Evidence.Summary, "11 calls") {
+		t.Errorf("%+v", f)
+	}
+	must(root.ForgetUses(ctx, api.ForgetUsesRequest{Subject: "agent", Reason: "asked"}))
+	if _, profiles, _ := n.Authority.Watch().Counts(); profiles != 0 {
+		t.Error("a forgotten subject has a profile")
+	}
+}
