@@ -22,7 +22,7 @@ CHECK     := ./capability/... ./caveats ./caveats/pop ./guard/... ./authority/ap
 CLIENTS   := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/writ-clients
 
 .DEFAULT_GOAL := help
-.PHONY: help demo build build-policy check test test-clients lint vuln release bench bench-attest bench-broker bench-grants bench-cluster bench-gateway bench-log fuzz cover setup chaos
+.PHONY: help demo build build-policy check test test-clients lint vuln release bench bench-attest bench-broker bench-grants bench-cluster bench-gateway bench-log bench-watch fuzz cover setup chaos
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' $(MAKEFILE_LIST) | expand -t 15
@@ -111,6 +111,10 @@ bench-gateway: build ## measure the gateway beside a bare reverse proxy
 	$(GO) run ./internal/gatewaybench
 	$(GO) test -run '^$$' -bench RunStart -benchtime 50x ./cmd/writ
 	$(GO) test -run '^$$' -bench Connect ./guard/gateway/mcpproxy
+
+bench-watch: build ## measure use reports, detectors and the console
+	$(GO) test -run '^$$' -bench Observe ./authority/internal/detect
+	$(GO) run ./internal/clusterbench -only stop -revocations 100
 
 bench-log: ## measure the log store beside raft-boltdb (tuned) and a bare fsync
 	@: > bench.out

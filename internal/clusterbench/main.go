@@ -77,6 +77,7 @@ var sections = []struct {
 	{"issue", (*bench).issue},
 	{"budget", (*bench).budgets},
 	{"revoke", (*bench).revocations},
+	{"stop", (*bench).stops},
 	{"failover", (*bench).failover},
 	{"live", (*bench).liveRecords},
 }
@@ -87,7 +88,7 @@ func run(ctx context.Context, args []string, w io.Writer) error {
 	f := flag.NewFlagSet("clusterbench", flag.ContinueOnError)
 	f.StringVar(&b.writ, "writ", "bin/writ", "the `binary` that the nodes run")
 	f.StringVar(&b.dir, "dir", "", "put the nodes' data in a directory of its own in this `directory` (default: the temporary one)")
-	f.StringVar(&only, "only", "", "run the sections that this `expression` matches: issue, budget, revoke, failover, live")
+	f.StringVar(&only, "only", "", "run the sections that this `expression` matches: issue, budget, revoke, stop, failover, live")
 	f.DurationVar(&b.each, "each", 8*time.Second, "`time` for one measurement of throughput")
 	f.IntVar(&b.failovers, "failovers", 200, "how `many` of each kind")
 	f.IntVar(&b.fleet, "guards", 1000, "how `many` guards the larger fleet has, the idle cluster's replicas")
