@@ -22,6 +22,7 @@ import (
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/authoritytest"
 	"github.com/writ-dev/writ/authority/broker/brokertest"
+	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability/revocation"
 	"github.com/writ-dev/writ/caveats/pop"
 )
@@ -343,14 +344,17 @@ func TestExchangeInACluster(t *testing.T) {
 	if a, b := <-tokens, <-tokens; (a == "") == (b == "") {
 		t.Error("exactly one of two callers gets a token for an ID-JAG")
 	}
-	old, next := must(w.Cluster.Leader(ctx)), must(w.Cluster.Followers(ctx))[1]
-	must(w.root.LeadNode(ctx, next.Name))
+	old := must(w.Cluster.Leader(ctx))
+	w.want(old.Stop(), nil)
+	leader := must(w.Cluster.Leader(ctx))
+	w.Use(leader.Server)
+	http.DefaultClient.CloseIdleConnections()
 	w.refused(w.redeem(jag, "client_assertion", pod), "used before")
 	w.ok(w.swap(pod))
 
-	must(w.root.RemoveCompromised(ctx, old.Name, api.RemoveCompromisedRequest{Reason: "stolen", Force: true}))
+	system := authority.Call{Caller: authority.Caller{Name: state.SystemActor}}
+	must(leader.Authority.RemoveCompromised(ctx, system, old.Name, &api.RemoveCompromisedRequest{Reason: "stolen", Force: true}))
 	w.refused(w.swap(pod), "not trusted")
-	w.want(old.Stop(), nil)
 	w.Push(w.file)
 	w.ok(w.swap(pod))
 }

@@ -33,11 +33,16 @@ type grantOptions struct {
 	conn connection
 	tpm  tpmFlags
 	file string
+
+	identity, agent string
 }
 
 func (o *grantOptions) flags(cmd *cobra.Command) {
 	o.conn.add(cmd)
 	cmd.Flags().StringVar(&o.file, "grant", "", "`file` with the grant (WRIT_GRANT_FILE)")
+	cmd.Flags().StringVar(&o.identity, "identity-token", "", "`file` with a workload's JWT, to exchange for a grant at "+envLoginURL)
+	cmd.Flags().StringVar(&o.agent, "agent", "", "act as this registered `agent`, within its ceiling")
+	cmd.MarkFlagsMutuallyExclusive("grant", "identity-token")
 }
 
 // path returns the grant's file, or "" if none is named.
@@ -62,6 +67,19 @@ func (a *app) grantConfig(ctx context.Context, o *grantOptions, program *api.Age
 	if err != nil {
 		return cfg, nil, err
 	}
+	release = discharger.Close
+	if o.identity != "" {
+		if err := a.workloadGrant(ctx, o, &conn); err != nil {
+			discharger.Close()
+			return cfg, nil, err
+		}
+		release = func() {
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), revokeWait)
+			defer cancel()
+			_, _ = discharger.RevokeSelf(ctx, api.SelfRevokeRequest{Token: conn.Token, Reason: "the run has ended"}) // its key is gone in any case
+			discharger.Close()
+		}
+	}
 	openWallet := sync.OnceValues(func() (*wallet.Wallet, error) {
 		h, err := o.tpm.open(a)
 		if err != nil {
@@ -78,7 +96,7 @@ func (a *app) grantConfig(ctx context.Context, o *grantOptions, program *api.Age
 		}
 		return w.Renew(ctx, t)
 	}
-	return grant.Config{Authority: conn, Program: program, Discharge: discharge}, discharger.Close, nil
+	return grant.Config{Authority: conn, Agent: o.agent, Program: program, Discharge: discharge}, release, nil
 }
 
 // postureOf returns the posture of this machine with a program as its agent. nil is writ itself.

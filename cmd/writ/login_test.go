@@ -22,10 +22,16 @@ import (
 )
 
 // scriptProvider starts an identity provider at $PROVIDER.
-func scriptProvider(ts *testscript.TestScript, _ bool, _ []string) {
+// With "FILE CLAIMS", it also writes a token.
+func scriptProvider(ts *testscript.TestScript, _ bool, args []string) {
 	p := oidctest.Run()
 	ts.Defer(p.Close)
 	ts.Setenv("PROVIDER", p.URL)
+	if len(args) == 2 {
+		var claims map[string]any
+		ts.Check(json.Unmarshal([]byte(args[1]), &claims))
+		ts.Check(os.WriteFile(ts.MkAbs(args[0]), []byte(p.Sign("", claims)+"\n"), 0o600))
+	}
 }
 
 // scriptTB lets a browser fail a script.

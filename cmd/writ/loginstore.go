@@ -219,7 +219,7 @@ func (c *connection) actAsLogin(a *app, cfg *client.Config) {
 
 // orLogin takes the grant of the login, unless a grant is named.
 func (o *grantOptions) orLogin(a *app) error {
-	if l := o.conn.login(a, false); l != nil && o.path(a) == "" {
+	if l := o.conn.login(a, false); l != nil && o.path(a)+o.identity == "" {
 		if l.ended(a.now()) {
 			return errLoginEnded
 		}

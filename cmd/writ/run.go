@@ -277,7 +277,7 @@ func (a *app) supervise(ctx context.Context, child *exec.Cmd, side localSide, o 
 func (a *app) ownSecrets(o *runFlags) []string {
 	home, _ := a.home()
 	tpm, _ := o.tpm.directory(a)
-	paths := []string{home, tpm, o.file, o.conn.credential, o.conn.key}
+	paths := []string{home, tpm, o.file, o.identity, o.conn.credential, o.conn.key}
 	for _, name := range []string{grant.EnvFile, client.EnvTokenFile, client.EnvKeyFile, envDevDir} {
 		paths = append(paths, a.getenv(name))
 	}

@@ -60,6 +60,9 @@ func (o *runFlags) check(cmd *cobra.Command) error {
 
 // joinRun returns a branch of the run around this process. learn may be nil.
 func (a *app) joinRun(cmd *cobra.Command, o *runFlags, with []string, learn func(local.Call)) (*local.Branch, error) {
+	if o.agent+o.identity != "" {
+		return nil, usage(cmd, "a subagent acts as its parent: give --agent and --identity-token to the outer writ run")
+	}
 	n := local.Narrowing{With: with, Caveats: o.caveats}
 	if o.ttl > 0 {
 		n.Caveats = append(n.Caveats, "time-before "+a.now().Add(o.ttl).UTC().Format(time.RFC3339Nano))

@@ -34,7 +34,7 @@ Codes are stable. Those of a refusal are the ones that services answer with.
   WRIT_TOKEN_FILE      file with the credential that commands act with
   WRIT_TOKEN           that credential itself, where a file is impossible
   WRIT_KEY_FILE        file with the key that this credential names, where it names one
-  WRIT_LOGIN_URL       the authority's public URL, for writ login
+  WRIT_LOGIN_URL       the authority's public URL, for writ login and --identity-token
   WRIT_GRANT_FILE      file with the grant of an agent; WRIT_KEY_FILE then has its key
   WRIT_KEY_STORE       for a new grant's key: tpm, keyring or file; else the first that works
   WRIT_TPM             the TPM: a device, unix:PATH or tcp:HOST:PORT; /dev/tpmrm0 unless set
