@@ -109,7 +109,7 @@ agent, and learns its behavior. To end the agent instead, revoke its grant.`,
 		Example: `  for n in $(writ watch list --open --subject agent-42 | awk '/^finding/ {print $2}'); do
     writ watch resume "$n" --reason 'a planned migration'
   done`,
-		Args:    exactArguments("FINDING"),
+		Args: exactArguments("FINDING"),
 	}, func(cmd *cobra.Command, c *operator.Client, args []string) (err error) {
 		if r.Finding, err = strconv.ParseUint(args[0], 10, 64); err != nil || r.Reason == "" {
 			return usage(cmd, "give a finding's number from writ watch list, and a --reason")
