@@ -105,7 +105,7 @@ func (a *Authority) prepareAdmit(req *trust.Request) (*minting, Call, error) {
 
 // actFor names the subject's identity and its agents, in the record and for the policy.
 func (m *minting) actFor(id *trust.Identity, o *trust.Offer) {
-	m.identity, m.record.Agents, m.input.Agent = id, o.Agents, policy.Agent{Name: o.Agent, Owner: o.Owner}
+	m.identity, m.record.Agents, m.input.Agent = id, o.Agents, policy.Agent{Name: o.Agent, Owner: o.Owner, Chain: o.Agents}
 	id.Describe(&m.input)
 	m.input.Request.Conditions = o.Limits // a grant does not carry them
 }

@@ -257,7 +257,7 @@ func (a *Authority) describeToken(in *policy.Input, r *state.TokenRecord) error 
 	if info.Grant != nil {
 		in.Request.Audiences = info.Grant.Audiences
 	}
-	if in.Agent.Name = cmp.Or(r.Agents...); in.Agent.Name != "" {
+	if in.Agent.Name, in.Agent.Chain = cmp.Or(r.Agents...), r.Agents; in.Agent.Name != "" {
 		if agent, _ := a.Agent(in.Agent.Name); agent != nil { // a client is not registered
 			in.Agent.Owner = agent.Owner
 		}

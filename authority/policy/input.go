@@ -63,8 +63,9 @@ type Person struct {
 
 // Agent is the agent that acts.
 type Agent struct {
-	Name  string `json:"name"`
-	Owner string `json:"owner"`
+	Name  string   `json:"name"`
+	Owner string   `json:"owner"`
+	Chain []string `json:"chain"` // Name, and the agents that act behind it
 }
 
 // Workload is a program that a trusted issuer has identified.
@@ -109,7 +110,7 @@ func (in *Input) narrows() bool {
 func (in Input) JSON() ([]byte, error) {
 	for _, list := range []*[]string{
 		&in.Person.Groups, &in.Person.AMR, &in.Request.Audiences, &in.Request.Actions, &in.Request.Conditions,
-		&in.Request.Require, &in.Evidence.Attested, &in.Evidence.Approved,
+		&in.Agent.Chain, &in.Request.Require, &in.Evidence.Attested, &in.Evidence.Approved,
 	} {
 		if *list == nil {
 			*list = []string{}
