@@ -60,8 +60,8 @@ var layers = map[string][]string{
 	"authority/internal/datadir": {"capability", "authority", "raftstore"},
 	"authority/internal/peers":   {"capability", "authority", "raftstore"},
 	"authority/internal/propose": {"capability", "authority", "raftstore"},
-	"authority/internal/detect":  {"capability", "authority/api", "authority/state"},
-	"authority/internal/watch":   {"authority/api", "authority/atomicfile", "authority/internal/detect", "authority/state"},
+	"authority/internal/detect":  {"capability", "authority"},
+	"authority/internal/watch":   {"authority"},
 	"authority/internal/quorum":  {"capability", "authority/api"},
 }
 
