@@ -127,9 +127,9 @@ func (cfg Config) withDefaults() (Config, error) {
 	case cfg.Bound < minBound:
 		return wrong("Bound: at least %v", minBound)
 	case cfg.KeepUses != 0 && cfg.KeepUses < time.Hour, cfg.KeepUses > state.MaxKeepUses:
-		return wrong("KeepUses: 1 hour to 400 days")
+		return wrong("uses are kept for 1 hour to 400 days")
 	case cfg.MaxUsesBytes != 0 && cfg.MaxUsesBytes < 1<<20:
-		return wrong("MaxUsesBytes: at least 1 MiB")
+		return wrong("the files of uses need at least 1 MiB")
 	}
 	for _, d := range cfg.Dischargers {
 		if !capability.ValidName(d.Name, 64) {

@@ -8,6 +8,7 @@ import (
 	"github.com/writ-dev/writ/authority/internal/propose"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/authority/uses"
+	"github.com/writ-dev/writ/capability"
 )
 
 // startUses opens the node's store of uses.
@@ -49,4 +50,18 @@ func (a *Authority) ForgetUses(ctx context.Context, c Call, r *api.ForgetUsesReq
 		return nil, err
 	}
 	return &api.ForgetUsesResponse{Pending: a.uses.Erase(ctx)}, nil
+}
+
+// Trace returns the history of a token: see uses.Keeper.Trace.
+func (a *Authority) Trace(ctx context.Context, id capability.TokenID) (*api.Trace, error) {
+	a.CatchUp(ctx) // another node may have issued or revoked it a moment ago
+	log, err := a.trail.Log()
+	if err != nil {
+		return nil, serviceError(err)
+	}
+	t, err := a.uses.Trace(ctx, log, id)
+	if err != nil {
+		return nil, serviceError(err)
+	}
+	return t, nil
 }

@@ -83,6 +83,14 @@ func TestRun(t *testing.T) {
 		"curl through the proxy": {reader + `-- curl -sS https://api.github.com/repos/acme/app/issues
 			fails ` + reader + `-- curl -sS --noproxy '' https://localhost:1`,
 			"first", "refused a connection to localhost:1"},
+		"undo": {`git clone -q ~/repos/acme/other.git .; git push -q origin HEAD:old; git ls-remote origin > before
+			git commit -q --allow-empty --amend -m damage
+			writ run --with github -- git push -qf https://github.com/acme/other HEAD:main :old 'HEAD:$(>x)'
+			git ls-remote origin | fails cmp -s before
+			writ local stop; writ activity --find acme/other | tee calls
+			writ trace --undo $(awk '/heads.main/ {print $3}' calls) > undo
+			writ run --with github -- sh -e undo
+			git ls-remote origin | cmp before; test ! -e x`, "push", "→", "refs/heads/main"},
 		"confined": {reader + `--confine -- sh -ec 'git clone -q https://github.com/acme/app .; cat README
 			gh api repos/acme/app/issues; curl -sS https://api.github.com/repos/acme/app/issues'`,
 			"readme", "first", "first"},

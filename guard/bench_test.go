@@ -8,6 +8,7 @@ import (
 
 	"github.com/writ-dev/writ/guard"
 	"github.com/writ-dev/writ/guard/guardtest"
+	"github.com/writ-dev/writ/guard/internal/reporting"
 )
 
 // nowhere is a ResponseWriter that does no work, so that only the guard is measured.
@@ -50,6 +51,11 @@ func TestAllocations(t *testing.T) {
 // pair returns one handler behind one mux, without and with a guard.
 func pair(b testing.TB) (bare, guarded http.Handler, token string) {
 	a := guardtest.For(b)
+	reporting.Of(a.Verifier)
+	return pairOf(b, a)
+}
+
+func pairOf(b testing.TB, a *guardtest.Authority) (bare, guarded http.Handler, token string) {
 	t := a.Token(b, "action read write", "resource files/**", "time-before 2099-01-01T00:00:00Z",
 		"client-ip 192.0.2.0/24", "service files")
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(http.StatusNoContent) })

@@ -81,12 +81,12 @@ type Trace struct {
 
 // TraceStep is one token of a Trace.
 type TraceStep struct {
-	Kind      string             `json:"kind"` // credential, grant, run or token
+	Kind      string             `json:"kind"` // session, credential, grant, run or token
 	ID        capability.TokenID `json:"id"`
 	Parent    capability.TokenID `json:"parent,omitzero"`
 	By        string             `json:"by"`               // the person or operator that asked for it
-	Issuer    string             `json:"issuer,omitempty"` // the identity provider, after a sign-in
-	Policy    string             `json:"policy,omitempty"` // NAME@VERSION
+	Role      string             `json:"role,omitempty"`   // of the trust file
+	Policy    string             `json:"policy,omitempty"` // the decision, for writ policy explain
 	Subject   string             `json:"subject"`
 	Agent     string             `json:"agent,omitempty"`
 	Owner     string             `json:"owner,omitempty"`
@@ -96,7 +96,7 @@ type TraceStep struct {
 	Issued    time.Time          `json:"issued"`
 	NotAfter  time.Time          `json:"not_after"`
 	Events    []TraceEvent       `json:"events,omitempty"`
-	Calls     uint64             `json:"calls"` // accepted and refused
+	Calls     uint64             `json:"calls"` // accepted and refused, also below it; 0 above the token that was asked for
 	Refused   uint64             `json:"refused"`
 	Last      *Use               `json:"last,omitempty"`
 }

@@ -30,6 +30,9 @@ func usesRoutes() []*route {
 				{name: "text", doc: "a part of the subject, agent, action, resource or route, or a refusal's reference"},
 				{name: "since", doc: "Unix ms", number: true}, {name: "until", doc: "Unix ms", number: true}, paramCursor, paramLimit},
 			endpoint: withoutBody(nil, listUses)},
+		{method: get, pattern: "/v1/tokens/{id}/trace", id: "traceToken", summary: "Show a token's history and its calls",
+			needs: "read activity audit", params: []param{{name: "id", doc: "token id", path: true, required: true}},
+			endpoint: withoutBody(nil, traceToken)},
 		{method: post, pattern: "/v1/uses/forget", id: "forgetUses", summary: "Delete a subject's reported calls on all nodes",
 			needs: "forget activity", limit: 4 << 10, endpoint: withBody[api.ForgetUsesRequest](nil, forgetUses)},
 	}
@@ -90,6 +93,17 @@ func listUses(x *exchange) (*api.UseList, error) {
 		return nil, err
 	}
 	return x.s.a.Uses().List(x.ctx(), q)
+}
+
+func traceToken(x *exchange) (*api.Trace, error) {
+	id, err := x.tokenID()
+	if err == nil {
+		err = x.hold(4 * pageCost)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return x.s.a.Trace(x.ctx(), id)
 }
 
 func forgetUses(x *exchange, r *api.ForgetUsesRequest) (*api.ForgetUsesResponse, error) {

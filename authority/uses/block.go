@@ -5,7 +5,6 @@ import (
 	"hash/crc32"
 	"math"
 	"slices"
-	"sync"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -54,20 +53,21 @@ func (s *marks) overlap(other *marks) bool {
 	return false
 }
 
-// These calls fail only for invalid options.
-var (
-	compressor = sync.OnceValue(func() *zstd.Encoder {
-		e, _ := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
-			zstd.WithWindowSize(256<<10), zstd.WithEncoderCRC(false))
-		return e
-	})
-	expander = sync.OnceValue(func() *zstd.Decoder {
-		d, _ := zstd.NewReader(nil, zstd.WithDecoderConcurrency(scansAtOnce), zstd.WithDecoderMaxMemory(maxPlain))
-		return d
-	})
-)
+// codec compresses blocks. It takes its memory at the first use.
+type codec struct {
+	encoder *zstd.Encoder
+	decoder *zstd.Decoder
+}
 
-func newBlock(rows []*api.Use) block {
+func newCodec() (c codec) {
+	// These calls fail only for invalid options.
+	c.encoder, _ = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
+		zstd.WithWindowSize(256<<10), zstd.WithEncoderCRC(false))
+	c.decoder, _ = zstd.NewReader(nil, zstd.WithDecoderConcurrency(scansAtOnce), zstd.WithDecoderMaxMemory(maxPlain))
+	return c
+}
+
+func (c codec) newBlock(rows []*api.Use) block {
 	var seen marks
 	be, b, plain := binary.BigEndian, make([]byte, blockHead, 256+32*len(rows)), make([]byte, 0, 320*len(rows))
 	first, last := int64(math.MaxInt64), int64(0)
@@ -83,7 +83,7 @@ func newBlock(rows []*api.Use) block {
 	be.PutUint64(b[8:], uint64(first))
 	be.PutUint64(b[16:], uint64(last))
 	be.PutUint16(b[24:], uint16((len(b)-blockHead)/2))
-	b = compressor().EncodeAll(plain, b)
+	b = c.encoder.EncodeAll(plain, b)
 	be.PutUint32(b, uint32(len(b)))
 	be.PutUint32(b[4:], crc32.ChecksumIEEE(b[8:]))
 	return b
@@ -137,8 +137,8 @@ func (b block) mayHave(wanted *marks) bool {
 	return false
 }
 
-func (b block) each(f func(*api.Use, []byte)) error {
-	plain, err := expander().DecodeAll(b[b.rowsAt():], nil)
+func (c codec) each(b block, f func(*api.Use, []byte)) error {
+	plain, err := c.decoder.DecodeAll(b[b.rowsAt():], nil)
 	if err != nil {
 		return errDamaged
 	}

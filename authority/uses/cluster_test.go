@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -140,5 +141,84 @@ func TestFloodOfReportsOnAFullDisk(t *testing.T) {
 	}
 	if err := service.Report(ctx, "corp", batch(1, append(rows, rows[0])...)); !errors.Is(err, api.CodeInvalid) {
 		t.Errorf("a row too many: %v", err)
+	}
+}
+
+func TestTrace(t *testing.T) {
+	ctx, n := t.Context(), authoritytest.Start(t)
+	service := n.Service(t, api.ServiceRequest{Name: "files", Audiences: []string{"corp", "bank"}, Derive: []string{"bank"}})
+	top := n.Mint(t, "corp", "agent")
+	n.Mint(t, "corp", "other")
+	derive := func() *api.TokenResponse {
+		return must(service.Derive(ctx, api.DeriveRequest{Token: top.Token, Audience: "bank"}))
+	}
+	child, sibling := derive(), derive()
+	check(t, upstream.New(service).Report(ctx, "corp", batch(1, report.Row{Token: top.ID, Count: 100})))
+	check(t, upstream.New(service).Report(ctx, "bank", batch(1, report.Row{Token: sibling.ID, Count: 10},
+		report.Row{Token: child.ID, Count: 1, After: "v2"}, report.Row{Token: child.ID, Count: 2, Code: "no", Offset: 1})))
+	must(n.Root().Revoke(ctx, revocation.Revocation{Kind: revocation.Token, Token: sibling.ID, Reason: "one"}))
+	must(n.Root().Revoke(ctx, revocation.Revocation{Kind: revocation.Subject, Subject: "other", Reason: "other"}))
+	must(n.Root().Revoke(ctx, revocation.Revocation{Kind: revocation.Subject, Subject: "agent", Reason: "all"}))
+	want := func(id capability.TokenID, text string) {
+		t.Helper()
+		trace, got := must(n.Root().Trace(ctx, id)), ""
+		for _, s := range trace.Steps {
+			got += fmt.Sprint(s.Audiences, s.Calls, s.Refused)
+			for _, e := range s.Events {
+				got += " (" + e.Detail + ")"
+			}
+		}
+		if got != text || trace.Steps[0].By != "root" || trace.Steps[1].Last.Code != "no" || len(trace.Writes) != 1 || trace.Gaps != nil {
+			t.Errorf("%s\n%+v", got, trace)
+		}
+	}
+	const whole = "[corp] 113 2 (subject, all)[bank] 3 2 (subject, all)[bank] 10 0 (token, one) (subject, all)"
+	want(top.ID, whole)
+	want(child.ID, "[corp] 0 0 (subject, all)[bank] 3 2 (subject, all)")
+
+	// The next morning, another audience makes up a write.
+	n.Authority.Uses().DropTokens()
+	check(t, upstream.New(service).Report(ctx, "corp", batch(2, report.Row{Token: child.ID, Count: 1, After: "lie"})))
+	want(top.ID, whole)
+
+	if _, err := n.Root().Trace(ctx, capability.TokenID{1}); !errors.Is(err, api.CodeNotFound) {
+		t.Errorf("an unknown token: %v", err)
+	}
+	for _, only := range []string{"resource activity", "resource audit"} {
+		narrow := must(must(capability.Parse(n.RootToken)).Attenuate(only))
+		if _, err := operator.New(n.Client(narrow.Text())).Trace(ctx, top.ID); !errors.Is(err, capability.CodeResourceDenied) {
+			t.Errorf("%s: %v", only, err)
+		}
+	}
+}
+
+// BenchmarkReports sends rows that all differ to a node, over HTTPS. The sender's work is included.
+func BenchmarkReports(b *testing.B) {
+	n := authoritytest.Start(b)
+	service := upstream.New(n.Service(b, api.ServiceRequest{Name: "files", Audiences: []string{"corp"}}))
+	var tokens []capability.TokenID
+	for i := range 100 {
+		tokens = append(tokens, n.Mint(b, "corp", fmt.Sprint("agent-", i)).ID)
+	}
+	var sequence uint64
+	for _, size := range []int{100, report.MaxRows} {
+		b.Run(fmt.Sprint(size, " rows"), func(b *testing.B) {
+			rows, before := make([]report.Row, size), n.Authority.Uses().Metrics().Bytes
+			for i := range rows {
+				id := tokens[i%len(tokens)]
+				rows[i] = report.Row{Token: id, Branch: capability.BranchID(id), Action: "read", Route: "GET /files/{path...}",
+					Resource: fmt.Sprint("files/reports/", i*7919), Offset: uint32(i / 2), Count: 1}
+			}
+			for b.Loop() {
+				sequence++
+				must(0, service.Report(b.Context(), "corp", batch(sequence, rows...)))
+			}
+			var m runtime.MemStats
+			runtime.GC()
+			runtime.ReadMemStats(&m)
+			b.ReportMetric(float64(m.HeapAlloc>>20), "heap-MiB")
+			b.ReportMetric(float64(b.N*size)/b.Elapsed().Seconds(), "rows/s")
+			b.ReportMetric(float64(n.Authority.Uses().Metrics().Bytes-before)/float64(b.N*size), "disk-B/row")
+		})
 	}
 }

@@ -264,7 +264,7 @@ func (k *Keeper) scan(ctx context.Context, s *search, f *file) error {
 		if err != nil || !b.period().overlaps(s.times) || !b.mayHave(s.marks) {
 			continue
 		}
-		err = cmp.Or(ctx.Err(), b.each(func(u *api.Use, row []byte) {
+		err = cmp.Or(ctx.Err(), k.store.each(b, func(u *api.Use, row []byte) {
 			if s.selects(u) {
 				s.hits = append(s.hits, hit{position{u.Time.UnixMilli(), strings.Clone(u.ID)}, bytes.Clone(row)})
 			}

@@ -91,6 +91,7 @@ type usage struct{ bytes, files int64 }
 
 // store is the files of one node. It does not sync them: the second keeper is the other copy.
 type store struct {
+	codec
 	dir  string
 	keep time.Duration
 	most int64 // bytes
@@ -104,7 +105,7 @@ type store struct {
 }
 
 func openStore(cfg *Config) (*store, error) {
-	s := &store{dir: cfg.Dir, keep: cfg.Keep, most: cfg.MaxBytes, log: cfg.Logger, open: make(map[stream]*file)}
+	s := &store{codec: newCodec(), dir: cfg.Dir, keep: cfg.Keep, most: cfg.MaxBytes, log: cfg.Logger, open: make(map[stream]*file)}
 	entries, err := os.ReadDir(s.dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -161,7 +162,7 @@ func (s *store) add(rows []api.Use, free int64) error {
 		if len(rows) == 0 {
 			continue
 		}
-		if err := s.write(stream{kind(k), binary.BigEndian.Uint64(service[:])}, newBlock(rows)); err != nil {
+		if err := s.write(stream{kind(k), binary.BigEndian.Uint64(service[:])}, s.newBlock(rows)); err != nil {
 			return err
 		}
 	}
@@ -303,13 +304,13 @@ func (s *store) rewrite(f *file, wanted *marks, drop func(*api.Use) bool) error 
 			continue
 		}
 		var kept []*api.Use
-		_ = b.each(func(u *api.Use, _ []byte) { // unreadable rows go too
+		_ = s.each(b, func(u *api.Use, _ []byte) { // unreadable rows go too
 			if !drop(u) {
 				kept = append(kept, new(*u))
 			}
 		})
 		if len(kept) > 0 {
-			out = append(out, newBlock(kept)...)
+			out = append(out, s.newBlock(kept)...)
 		}
 	}
 	if len(out) == 0 {

@@ -49,11 +49,13 @@ type config struct {
 	Hosts          []string `toml:"hosts"`           // names and addresses in the certificate
 	Bound          duration `toml:"staleness_bound"` // used only when the authority is formed
 	RotateEvery    duration `toml:"rotate_every"`    // rotation interval of the master key
-	Recovery       string   `toml:"recovery"`        // offline recipient; used only when the authority is formed
-	LogLevel       string   `toml:"log_level"`       // debug, info, warn, error
-	LogFormat      string   `toml:"log_format"`      // text or json
-	TraceEndpoint  string   `toml:"trace_endpoint"`  // receives spans, OTLP over HTTP; empty: tracing is off
-	TraceRatio     float64  `toml:"trace_ratio"`     // share of the calls without a trace that are traced
+	KeepUses       duration `toml:"keep_uses"`
+	MaxUsesMiB     int      `toml:"max_uses_mib"`
+	Recovery       string   `toml:"recovery"`       // offline recipient; used only when the authority is formed
+	LogLevel       string   `toml:"log_level"`      // debug, info, warn, error
+	LogFormat      string   `toml:"log_format"`     // text or json
+	TraceEndpoint  string   `toml:"trace_endpoint"` // receives spans, OTLP over HTTP; empty: tracing is off
+	TraceRatio     float64  `toml:"trace_ratio"`    // share of the calls without a trace that are traced
 
 	PublicURL     string `toml:"public_url"` // where browsers and OAuth clients reach the cluster
 	PublicListen  string `toml:"public_listen"`
@@ -153,6 +155,8 @@ var settings = []setting{
 	{"hosts", "names and addresses in the certificate, apart by commas", list(func(c *config) *[]string { return &c.Hosts })},
 	{"staleness_bound", "how old a service's revocations may be, set when the authority is formed", period(func(c *config) *duration { return &c.Bound })},
 	{"rotate_every", "how long a master key mints", period(func(c *config) *duration { return &c.RotateEvery })},
+	{"keep_uses", "how long reported calls are stored", period(func(c *config) *duration { return &c.KeepUses })},
+	{"max_uses_mib", "how many MiB their files may take", count(func(c *config) *int { return &c.MaxUsesMiB })},
 	{"recovery", "offline `recipient` of the cluster key, set when the authority is formed", text(func(c *config) *string { return &c.Recovery })},
 	{"log_level", "debug, info, warn or error", text(func(c *config) *string { return &c.LogLevel })},
 	{"log_format", "text or json", text(func(c *config) *string { return &c.LogFormat })},

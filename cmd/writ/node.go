@@ -135,6 +135,7 @@ func openMember(ctx context.Context, c *config, log *slog.Logger, form bool, api
 		Bootstrap: form, Recovery: c.Recovery, Bound: time.Duration(c.Bound), RotateEvery: time.Duration(c.RotateEvery),
 		Dischargers: dischargers, Hosts: c.Hosts, Version: version().Version, LaxPolicy: c.laxPolicy, PublicURL: c.PublicURL,
 		ApprovalWebhook: hook,
+		KeepUses:        time.Duration(c.KeepUses), MaxUsesBytes: int64(c.MaxUsesMiB) << 20,
 		OnFatal: func(err error) {
 			select {
 			case n.fatal <- err:

@@ -76,6 +76,8 @@ func TestRunOnOneMachine(t *testing.T) {
 	// A run outlives a new start of the background process, but not writ local stop.
 	sh(`writ run --with notes sh -c 'unset WRIT_RUN; touch state/upstreams/*; writ local start; sh get a
 		writ local stop; writ local start; sh get a'`, works, "stopped", `"code":"revoked"`)
+	sh(`writ activity --refused | tee refused; writ trace $(awk '/resource_denied/ {print $3}' refused)`,
+		"notes", "read", " b ", "refused: resource_denied", "└ grant", "└ token", "1 refused", "revoke")
 	// The same process plays a company's authority and gateway.
 	l := h.running()
 	if l == nil {

@@ -92,6 +92,8 @@ A TOML file; a key that is not known is an error. Beside each key, its default.
   staleness_bound = "5s"               how old a service's revocations may be; set when
                                        the authority is formed (writ cluster init: 2s)
   rotate_every = "24h"                 how long a master key mints
+  keep_uses = "720h"                   how long reported calls are stored: 1h to 9600h
+  max_uses_mib = 10240                 how many MiB their files may take
   recovery = ""                        writ-recipient-…: who can open the cluster key
                                        offline; set when the authority is formed
   log_level = "info"                   debug, info, warn, error

@@ -271,7 +271,9 @@ func FuzzReadPush(f *testing.F) {
 	f.Add([]byte(update("2", "refs/heads/a\x00 x") + update("0", "refs/tags/b\n") + "0000PACK"))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		r := httptest.NewRequest("POST", "/", bytes.NewReader(body))
-		if _, err := readPush(r); err != nil {
+		pushResults(body)
+		commitOf(body)
+		if _, err := new(call).readPush(r); err != nil {
 			return
 		}
 		if sent, _ := io.ReadAll(r.Body); !bytes.Equal(sent, body) {

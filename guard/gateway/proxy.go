@@ -110,6 +110,7 @@ func (c *call) RoundTrip(out *http.Request) (*http.Response, error) {
 	u := c.upstream
 	allowed := credential.Call{Authorization: c.authorization, Action: c.Action, Resource: c.Resource, Bounded: c.route.Bounded}
 	accept, part := out.Header["Accept"], out.Header["Range"]
+	c.lookBefore(out, allowed)
 	if c.credential != nil {
 		secrets, err := c.credential.Attach(out, allowed)
 		if err != nil {
@@ -137,6 +138,7 @@ func (c *call) RoundTrip(out *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	err = c.accept(resp)
+	c.change.lookAfter(resp)
 	c.meter.Answer(resp) // also a refused answer may be free
 	if err != nil {
 		_ = resp.Body.Close()

@@ -44,6 +44,8 @@ hosts:
   - {match: "POST /pay/{to}", action: pay, resource: payments, json: true}
   - {match: "POST /graphql", bounded: true, body: [application/json]}
   - {match: "GET /search", bounded: true, action: read}
+  - {match: "PUT,DELETE /objects/{key}", action: write, resource: objects, any_query: true, version: head}
+  - {match: "PUT /contents", action: push, resource: refs, version: commit}
   - {match: "GET /socket", action: read, resource: socket, websocket: true}
   - {match: "POST /git/{repo}/git-receive-pack", git: receive-pack, resource: "repos/{repo}"}
 - origin: https://unsealed.example.com

@@ -19,6 +19,7 @@ import (
 	"github.com/writ-dev/writ/guard/gateway"
 	"github.com/writ-dev/writ/guard/gateway/description"
 	"github.com/writ-dev/writ/guard/guardtest"
+	"github.com/writ-dev/writ/guard/internal/reporting"
 )
 
 // unitProbe is a meter that asks for an amount and uses none of it.
@@ -107,7 +108,11 @@ func TestUnits(t *testing.T) {
 			r := httptest.NewRequest(http.MethodPost, "/models/"+host+cmp.Or(c.path, "/chat"), strings.NewReader(cmp.Or(c.body, chat)))
 			r.Header = http.Header{"Authorization": {"Bearer " + narrow.Text()}, "Content-Type": {"application/json"}}
 			w := httptest.NewRecorder()
+			reports := reporting.Of(a.Verifier)
 			g.ServeHTTP(w, r)
+			if c.cost > 0 {
+				reports.Want(t, fmt.Sprintf("1 bearer POST %s read a %d cents", cmp.Or(c.path, "/chat"), c.cost))
+			}
 
 			if w.Code != cmp.Or(c.status, http.StatusOK) || !strings.Contains(w.Body.String(), c.shows) || !strings.Contains(log.String(), c.logs) {
 				t.Errorf("%d %s\n%s", w.Code, w.Body, &log)

@@ -121,7 +121,7 @@ func (u *upstream) guardRoute(r *description.Route) guard.Route {
 	if u.mcp != nil {
 		return guard.Route{Call: u.mcp.Call, MaxBody: r.MaxBody}
 	}
-	route := guard.Route{Query: r.Kinds, JSON: r.JSON, MaxBody: r.MaxBody}
+	route := guard.Route{Query: r.Kinds, JSON: r.JSON, MaxBody: r.MaxBody, ReportArguments: r.ReportArguments}
 	if !slices.Contains(r.Body, "*") {
 		route.MediaTypes = append([]string{}, r.Body...)
 	}
@@ -147,6 +147,8 @@ type call struct {
 	mask          *mask.Set
 	pace          pace
 	meter         meter.Call
+	updates       []refUpdate // of a push
+	change        *change     // nil unless the call is a write that is reported
 }
 
 type callKey struct{}
@@ -170,6 +172,9 @@ func (u *upstream) judge(w http.ResponseWriter, r *http.Request, host, target st
 		c.Meter = &c.meter
 		defer c.meter.End()
 	}
+	if next == nil {
+		c.Outcome = c
+	}
 	u.endpoints[c.route](w, r.WithContext(context.WithValue(r.Context(), callKey{}, c)), &c.Call)
 	return c
 }
@@ -190,7 +195,7 @@ func (c *call) find(r *http.Request) *routed.Problem {
 	c.route, c.Action, c.Resource, c.Arguments = m.Route, m.Action, m.Resource, m.Arguments
 	c.Prepares = c.route.Git == description.GitRefs && c.Action != "read"
 	if c.route.Git == description.GitPush {
-		c.Each = readPush
+		c.Each = c.readPush
 	}
 	if isWebSocket(r.Header) && (!c.route.WebSocket || r.Method != http.MethodGet) {
 		return notDescribed("the route takes no WebSocket")

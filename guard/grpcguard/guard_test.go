@@ -28,6 +28,7 @@ import (
 	"github.com/writ-dev/writ/guard"
 	"github.com/writ-dev/writ/guard/grpcguard"
 	"github.com/writ-dev/writ/guard/guardtest"
+	"github.com/writ-dev/writ/guard/internal/reporting"
 )
 
 const (
@@ -549,4 +550,21 @@ func TestLogCaveatCoversEachMessage(t *testing.T) {
 	if len(log) != 2 || !strings.Contains(<-log+<-log, "streams/payroll") {
 		t.Error("the second message is not in the log")
 	}
+}
+
+func TestEachMessageIsReported(t *testing.T) {
+	a := guardtest.For(t)
+	reports := reporting.Of(a.Verifier)
+	conn := dial(t, newGuard(t, a.Verifier, config()), &health{}, &echo{})
+	s, err := testpb.NewTestServiceClient(conn).FullDuplexCall(t.Context(), carrying(a.Token(t, "resource streams/a")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"a", "a", "b"} {
+		_ = s.Send(&testpb.StreamingOutputCallRequest{Payload: &testpb.Payload{Body: []byte(name)}})
+		_, _ = s.Recv()
+	}
+	_, _ = healthpb.NewHealthClient(conn).Check(t.Context(), &healthpb.HealthCheckRequest{})
+	const call = " bearer /grpc.testing.TestService/FullDuplexCall talk streams/"
+	reports.Want(t, "2"+call+"a", "1"+call+"b resource_denied", "1 stranger /grpc.health.v1.Health/Check no_credential")
 }

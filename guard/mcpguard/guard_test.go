@@ -19,6 +19,7 @@ import (
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/guard"
 	"github.com/writ-dev/writ/guard/guardtest"
+	"github.com/writ-dev/writ/guard/internal/reporting"
 	"github.com/writ-dev/writ/guard/mcpguard"
 )
 
@@ -450,4 +451,15 @@ func TestConfig(t *testing.T) {
 			t.Errorf("%+v: no error", c)
 		}
 	}
+}
+
+func TestToolsAreReported(t *testing.T) {
+	a := guardtest.For(t)
+	reports := reporting.Of(a.Verifier)
+	server, _ := newServer(nil)
+	session := connect(t, serve(t, a, server, mcpguard.Config{}), a.Token(t, "resource pay"))
+	for _, name := range []string{"pay", "pay", "files/read"} {
+		_, _ = session.CallTool(t.Context(), &mcp.CallToolParams{Name: name, Arguments: map[string]any{"pin": 1234}})
+	}
+	reports.Want(t, "2 bearer pay call pay", "1 bearer files/read call files/read resource_denied")
 }

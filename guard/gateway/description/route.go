@@ -49,6 +49,11 @@ type Route struct {
 	WebSocket     bool     `yaml:"websocket,omitempty"` // the call may become a WebSocket
 	// Cost prices the calls for max-units. Without it, such tokens are refused.
 	Cost *meter.Cost `yaml:"cost,omitempty"`
+	// Version says how the gateway finds the versions around a write: VersionHead or VersionCommit.
+	// Without it, they are the call's If-Match and the answer's ETag.
+	Version string `yaml:"version,omitempty"`
+	// ReportArguments names the arguments that use reports contain.
+	ReportArguments []string `yaml:"report_arguments,omitempty"`
 
 	Kinds map[string]capability.Kind `yaml:"-"` // of Query; nil if the query has no arguments to check
 
@@ -61,6 +66,12 @@ const (
 	GitRefs  = "info-refs"
 	GitFetch = "upload-pack"
 	GitPush  = "receive-pack"
+)
+
+// The values of Route.Version.
+const (
+	VersionHead   = "head"   // the gateway sends HEAD before the write
+	VersionCommit = "commit" // the answer describes a new commit, as GitHub's API does
 )
 
 // part is a segment of a pattern or of a resource.
@@ -131,6 +142,8 @@ func (r *Route) compile(u *Upstream, path string) error {
 		return err
 	}
 	switch {
+	case r.Version != "" && r.Version != VersionHead && r.Version != VersionCommit:
+		return fmt.Errorf("version: want %s or %s", VersionHead, VersionCommit)
 	case r.Refuse != "":
 		if r.Action != "" || r.Resource != "" || r.Bounded || r.Git != "" {
 			return errors.New("a route with refuse has no action or resource")

@@ -74,9 +74,9 @@ hosts:
       # name, the body has no arguments, so that a limit on ref refuses the call.
       - {match: "POST /repos/{owner}/{repo}/git/refs", action: push, resource: "repos/{owner}/{repo}/refs", json: true}
       - {match: "PATCH,DELETE /repos/{owner}/{repo}/git/refs/{name...}", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json], slashes: [name]}
-      - {match: "PUT,DELETE /repos/{owner}/{repo}/contents/{path...}", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json], slashes: [path]}
-      - {match: "POST /repos/{owner}/{repo}/merges", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json]}
-      - {match: "PUT /repos/{owner}/{repo}/pulls/{number}/merge", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json]}
+      - {match: "PUT,DELETE /repos/{owner}/{repo}/contents/{path...}", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json], slashes: [path], version: commit}
+      - {match: "POST /repos/{owner}/{repo}/merges", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json], version: commit}
+      - {match: "PUT /repos/{owner}/{repo}/pulls/{number}/merge", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json], version: commit}
       - {match: "PUT /repos/{owner}/{repo}/pulls/{number}/update-branch", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json]}
       - {match: "POST /repos/{owner}/{repo}/releases", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json]}
       - {match: "PATCH /repos/{owner}/{repo}/releases/{id}", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json]}

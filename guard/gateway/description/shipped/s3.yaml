@@ -26,6 +26,7 @@ hosts:
       - match: PUT /{bucket}/{key...}
         action: write
         resource: buckets/{bucket}/{key...}
+        version: head
         query: {uploadId: string, partNumber: number, x-id: string}
         body: ["*"]
         max_body: 5368709120
@@ -33,9 +34,11 @@ hosts:
       - match: POST /{bucket}/{key...}
         action: write
         resource: buckets/{bucket}/{key...}
+        version: head
         query: {uploads: string, uploadId: string, x-id: string}
         body: ["*"]
       - match: DELETE /{bucket}/{key...}
         action: delete
         resource: buckets/{bucket}/{key...}
+        version: head
         query: {uploadId: string, x-id: string}

@@ -33,6 +33,7 @@ type Call struct {
 type reservation struct {
 	unit   string
 	most   uint64
+	used   uint64 // once it is settled
 	price  Price
 	settle func(used uint64)
 }
@@ -131,10 +132,21 @@ func (c *Call) Answer(res *http.Response) {
 // End settles a call whose answer stated no usage. If it was sent, it costs its reservation.
 func (c *Call) End() { c.settle(c.sent.Load(), nil) }
 
+// Counts reports whether the call spends from a budget of units.
+func (c *Call) Counts() bool { return len(c.reserved) > 0 }
+
+// Spent ends the call, and returns its cost in the token's first unit.
+func (c *Call) Spent() (unit string, cost uint64) {
+	if c.End(); !c.Counts() {
+		return "", 0
+	}
+	return c.reserved[0].unit, c.reserved[0].used
+}
+
 // settle settles the reservations once. t is nil if the usage is unknown.
 func (c *Call) settle(billed bool, t *tokens) {
 	c.once.Do(func() {
-		for _, r := range c.reserved {
+		for i, r := range c.reserved {
 			used := r.most
 			if !billed {
 				used = 0
@@ -145,6 +157,7 @@ func (c *Call) settle(billed bool, t *tokens) {
 				c.Log.Warn("a call cost more than its bound: correct the cost in the upstream's description",
 					"model", c.bound.model, "unit", r.unit, "bound", r.most, "cost", used)
 			}
+			c.reserved[i].used = used
 			r.settle(used)
 		}
 	})

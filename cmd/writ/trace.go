@@ -1,0 +1,151 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/operator"
+	"github.com/writ-dev/writ/capability"
+	"github.com/writ-dev/writ/internal/report"
+)
+
+func newTrace(a *app) *cobra.Command {
+	var conn connection
+	var undo bool
+	cmd := &cobra.Command{
+		Use:   "trace ID",
+		Short: "follow a token from the person who allowed it to its last call",
+		Long: `Follow a token or a grant from the person who allowed it to its last call: the sign-in, the
+policy's decisions, grants, approvals, discharges, calls and revocations. Times are in UTC.
+This also works after the token's end. writ activity and writ inspect show ids.
+
+With --undo, print how to restore the resources that were changed through a gateway, last change
+first. Nothing is run. Read the commands before you run them.`,
+		Example: `  writ mint --audience corp --subject agent-42 --owner owner@corp.example --purpose Q3 \
+    --output json > t.json
+  writ trace "$(sed -n 's/.*"id": "\(.*\)".*/\1/p' t.json)"`,
+		Args: exactArguments("ID"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			id, err := capability.ParseTokenID(args[0])
+			if err != nil {
+				return usage(cmd, "the argument is no token id: writ inspect shows the id of a token") // it may be a token
+			}
+			text := printTrace
+			if undo {
+				text = printUndo
+			}
+			return askOrLocal(a, cmd, &conn, func(ctx context.Context, c *operator.Client) (*api.Trace, error) { return c.Trace(ctx, id) }, text)
+		},
+	}
+	conn.add(cmd)
+	cmd.Flags().BoolVar(&undo, "undo", false, "print how to undo the writes of the token and of those that came from it")
+	return cmd
+}
+
+func printTrace(p *printer, t *api.Trace) {
+	children := make(map[capability.TokenID][]*api.TraceStep)
+	for i := 1; i < len(t.Steps); i++ {
+		children[t.Steps[i].Parent] = append(children[t.Steps[i].Parent], &t.Steps[i])
+	}
+	var tree func(s *api.TraceStep, indent string)
+	tree = func(s *api.TraceStep, indent string) {
+		printStep(p, s, indent)
+		for _, child := range children[s.ID] {
+			tree(child, indent+"  ")
+		}
+	}
+	if len(t.Steps) > 0 {
+		p.line("%s", t.Steps[0].By)
+		tree(&t.Steps[0], "")
+	}
+	for _, gap := range t.Gaps {
+		p.line("incomplete: %s", gap)
+	}
+}
+
+func printStep(p *printer, s *api.TraceStep, indent string) {
+	p.line("%s└ %s %s  %s", indent, s.Kind, s.ID, actingFor(s.Agent, s.Subject))
+	fact := func(name, value string) {
+		if value != "" {
+			p.line("%s    %-9s %s", indent, name, value)
+		}
+	}
+	fact("issued", fmt.Sprintf("%s by %s, until %s", s.Issued.Format(time.DateTime), s.By, s.NotAfter.Format(time.DateTime)))
+	fact("purpose", s.Purpose+" (owner "+s.Owner+")")
+	fact("role", s.Role)
+	fact("policy", s.Policy)
+	fact("audience", strings.Join(s.Audiences, ", "))
+	for _, c := range s.Caveats {
+		fact("caveat", c)
+	}
+	if s.Calls > 0 {
+		fact("used", fmt.Sprintf("%s, %d refused", numberOfCalls(s.Calls), s.Refused))
+	}
+	if u := s.Last; u != nil {
+		fact("last", fmt.Sprintf("%s  %s %s  %s", u.Time.Format(time.DateTime), oneWord(u.Action), oneWord(u.Resource), resultOf(u)))
+	}
+	for _, e := range s.Events {
+		fact(e.Action, strings.TrimSuffix(fmt.Sprintf("%s by %s: %s", e.Time.Format(time.DateTime), e.By, e.Detail), ": "))
+	}
+}
+
+// printUndo quotes foreign text in comments too: not every interactive shell knows comments.
+func printUndo(p *printer, t *api.Trace) {
+	for _, gap := range t.Gaps {
+		p.line("# incomplete: %s", quoteWord(gap))
+	}
+	if len(t.Writes) == 0 {
+		p.line("# no gateway has recorded a write with versions")
+	}
+	for _, u := range t.Writes {
+		p.line("# %s %s reports %s %s from %s to %s", u.Time.Format(time.DateTime), quoteWord(u.Service), quoteWord(u.Action),
+			quoteWord(u.Resource), quoteWord(u.Before), quoteWord(u.After))
+		p.line("%s", undoOf(&u))
+	}
+}
+
+// quoteWord is shellQuote without backslashes, which fish reads as escapes even within quotes.
+func quoteWord(s string) string { return shellQuote(strings.ReplaceAll(s, `\`, "%5C")) }
+
+// undoOf returns a command that undoes a write, or a comment. An agent chose the names, and the
+// gateway may lie, so no value can become an option or another kind of URL.
+func undoOf(u *api.Use) string {
+	arguments, _ := url.ParseQuery(u.Arguments)
+	kind, ref, target := arguments.Get(report.ArgKind), arguments.Get(report.ArgRef), arguments.Get(report.ArgURL)
+	to, err := url.Parse(target)
+	if err != nil || to.Scheme != "https" && to.Scheme != "http" || len(u.Arguments) >= report.MaxArguments ||
+		strings.ContainsAny(ref, `\:*`) || strings.Contains(to.Path, `\`) || strings.ContainsFunc(ref+to.Path, unprintable) {
+		kind, to = "", new(url.URL)
+	}
+	commit := func(version string) (string, bool) {
+		if version == report.Absent {
+			return "", true
+		}
+		return version, len(version) >= 40 && strings.Trim(version, "0123456789abcdef") == ""
+	}
+	before, knowsBefore := commit(u.Before)
+	after, knowsAfter := commit(u.After)
+	bucket, key, _ := strings.Cut(strings.TrimPrefix(to.Path, "/"), "/")
+	switch {
+	case kind == report.KindPush && knowsBefore && knowsAfter && strings.HasPrefix(ref, "refs/"):
+		return "git push " + quoteWord("--force-with-lease="+ref+":"+after) + " " + quoteWord(strings.TrimSuffix(target, "/git-receive-pack")) + " " + quoteWord(before+":"+ref)
+	case kind == report.KindUnconfirmed:
+		return "# the upstream did not confirm this push to " + quoteWord(ref) + ", so the caller may have made up both commits"
+	case kind == report.KindCommit && knowsAfter && after != "":
+		return "git revert -m 1 " + after
+	case u.Before == report.Absent:
+		return "# it did not exist before: delete it"
+	case kind == report.KindObject && strings.HasPrefix(u.Resource, "buckets/"+bucket+"/") && !strings.Contains(key, "://"): // aws reads file://
+		return "aws s3api copy-object " + quoteWord("--endpoint-url="+to.Scheme+"://"+to.Host) + " " + quoteWord("--bucket="+bucket) + " " +
+			quoteWord("--key="+key) + " " + quoteWord("--copy-source="+bucket+"/"+key+"?versionId="+u.Before)
+	case u.Before == "":
+		return "# the version before is not known: restore it from the history at the upstream, or from a backup"
+	}
+	return "# restore the version " + quoteWord(u.Before) + " from the history at the upstream, or from a backup"
+}
