@@ -59,19 +59,6 @@ type ExchangeResponse struct {
 	RefreshToken    string `json:"refresh_token,omitempty"`
 }
 
-// OAuthMetadata is the document of RFC 8414.
-type OAuthMetadata struct {
-	Issuer                string   `json:"issuer"`
-	TokenEndpoint         string   `json:"token_endpoint"`
-	IntrospectionEndpoint string   `json:"introspection_endpoint"`
-	RevocationEndpoint    string   `json:"revocation_endpoint"`
-	GrantTypes            []string `json:"grant_types_supported"`
-	ResponseTypes         []string `json:"response_types_supported"`
-	TokenAuth             []string `json:"token_endpoint_auth_methods_supported"`
-	IntrospectionAuth     []string `json:"introspection_endpoint_auth_methods_supported"`
-	RevocationAuth        []string `json:"revocation_endpoint_auth_methods_supported"`
-}
-
 // Names defined by OAuth.
 const (
 	GrantTokenExchange   = "urn:ietf:params:oauth:grant-type:token-exchange"

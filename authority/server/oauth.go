@@ -134,20 +134,6 @@ func exchangeToken(x *exchange, r *api.ExchangeRequest) (*api.ExchangeResponse, 
 	}, nil
 }
 
-// oauthMetadata lists the endpoints under the host of the request.
-func oauthMetadata(x *exchange) error {
-	host := x.r.Host
-	if u, err := url.Parse("https://" + host); err != nil || u.Host != host || u.Path != "" || u.User != nil || host == "" {
-		return invalid("Host is no host:port")
-	}
-	base := "https://" + host
-	return x.write(&api.OAuthMetadata{
-		Issuer: base, TokenEndpoint: base + "/oauth/token", IntrospectionEndpoint: base + "/oauth/introspect",
-		RevocationEndpoint: base + "/oauth/revoke", GrantTypes: []string{api.GrantTokenExchange}, ResponseTypes: []string{},
-		TokenAuth: []string{"client_secret_basic"}, IntrospectionAuth: []string{"client_secret_basic", "Bearer", "DPoP"}, RevocationAuth: []string{"none"},
-	})
-}
-
 // basic returns the credential of a client that supports only OAuth: it is sent as the
 // client secret (RFC 6749 section 2.3.1). The client id is ignored.
 func (x *exchange) basic() (text string, ok bool) {

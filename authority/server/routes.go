@@ -251,8 +251,6 @@ func routes() []*route {
 		{method: get, pattern: "/v1/status", id: "status", summary: "Show what this node says of itself",
 			needs: "read status", endpoint: withoutBody(nil, status)},
 
-		{method: get, pattern: "/.well-known/oauth-authorization-server", id: "oauthMetadata", summary: "OAuth's endpoints (RFC 8414)",
-			lane: laneFree, anonymous: true, endpoint: endpoint{response: reflect.TypeFor[api.OAuthMetadata]()}, raw: oauthMetadata},
 		{method: post, pattern: "/oauth/token", id: "oauthToken", summary: "Exchange a token for one of another audience (RFC 8693): derivation",
 			needs: "derive audiences/AUD/tokens", lane: laneIssues, contentType: formType,
 			endpoint: open(exchangeToken)},

@@ -595,10 +595,6 @@ func TestOAuth(t *testing.T) {
 	post := func(path, token string, form url.Values) answer {
 		return r.do("POST", path, token, form.Encode(), "Content-Type", "application/x-www-form-urlencoded")
 	}
-	var meta api.OAuthMetadata
-	if err := api.Decode(r.do("GET", "/.well-known/oauth-authorization-server", "", "").body, &meta); err != nil || meta.TokenEndpoint != "https://"+r.Addr+"/oauth/token" {
-		t.Errorf("%+v, %v", meta, err)
-	}
 	gate, err := r.Join(t.Context(), api.ServiceRequest{Name: "gate", Audiences: []string{"corp"}, Derive: []string{"files"}})
 	if err != nil {
 		t.Fatal(err)
