@@ -81,6 +81,9 @@ type Refresh struct {
 // the refresh token. A spent one revokes the grant, and gets CodeReplayed.
 func (a *Authority) Refresh(ctx context.Context, req *Refresh) (*api.TokenResponse, error) {
 	t, err := a.refresh(ctx, req)
+	if errors.Is(err, capability.CodeStaleRevocations) && a.Barrier(ctx) == nil { // just after a long election
+		t, err = a.refresh(ctx, req)
+	}
 	if errors.Is(err, api.CodeConflict) {
 		err = a.endCopied(ctx, req.Grant, "a refresh token was used twice")
 	}

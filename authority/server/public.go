@@ -124,7 +124,13 @@ func (s *Server) forwardPublic(w http.ResponseWriter, r *http.Request) (answered
 		return false, errOverloaded
 	}
 	answer, err := s.a.Forward(r.Context(), f)
-	for errors.Is(err, api.CodeNotLeader) && r.Context().Err() == nil && time.Since(start) < leaderWait {
+	for repeated := false; err != nil && r.Context().Err() == nil && time.Since(start) < leaderWait; {
+		if !errors.Is(err, api.CodeNotLeader) { // a leader may have begun it
+			if repeated || !oauth.IsRefresh(r.URL.Path, f.Body) {
+				break
+			}
+			repeated = true
+		}
 		answer, err = s.a.Forward(r.Context(), f)
 	}
 	leave()

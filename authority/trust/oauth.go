@@ -54,17 +54,24 @@ func ResourceURL(address string) string {
 	return u.Scheme + "://" + strings.TrimSuffix(strings.ToLower(u.Host), port) + strings.TrimSuffix(u.EscapedPath(), "/")
 }
 
-// Clients widens the rules for OAuth clients.
+// Clients has the rules for OAuth clients.
 type Clients struct {
 	Schemes []string       `toml:"schemes"` // private schemes of redirect URIs, such as "cursor"
 	Private []netip.Prefix `toml:"private"` // internal networks that may serve metadata documents
 	CA      string         `toml:"ca"`      // further roots for these documents, in PEM
+	// Agents makes a client a registered agent, by the URL of its document.
+	Agents map[string]string `toml:"agents"`
 }
 
 func (c *Clients) check() error {
 	for _, s := range c.Schemes {
 		if u, err := url.Parse(s + ":/"); err != nil || u.Scheme != s || slices.Contains(strings.Fields("http ftp ws wss javascript vbscript data blob file about"), s) {
 			return fmt.Errorf("[clients]: %.40q is not a private scheme in lower case", s)
+		}
+	}
+	for id, agent := range c.Agents {
+		if !strings.HasPrefix(id, "https://") || !ValidName(agent) {
+			return errors.New("[clients]: agents maps the URL of a metadata document to the name of an agent")
 		}
 	}
 	if c.CA != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(c.CA)) {

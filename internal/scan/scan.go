@@ -59,7 +59,7 @@ var shapes = []struct {
 	{"npm", regexp.MustCompile(`^npm_[A-Za-z0-9]{36}`)},
 	{"slack", regexp.MustCompile(`^xox[abpr]-[\w-]{20,}`)},
 	{"stripe", regexp.MustCompile(`^[rs]k_(live|test)_\w{20,}`)},
-	{"writ", regexp.MustCompile(`^writ_Ag[\w.,-]{40,}`)},
+	{"writ", regexp.MustCompile(`^writ(?:_Ag|r_)[\w.,-]{40,}`)},
 	{"", regexp.MustCompile(`^(sk-|gh[usr]_)[\w-]{30,}`)},
 }
 

@@ -42,8 +42,8 @@ func (s *server) authorize(w http.ResponseWriter, r *http.Request) error {
 		return s.finish(w, r, q, "", err)
 	}
 	q.wish = asked.wish
-	q.ClientHost = host
-	return s.show(w, r, q)
+	q.ClientHost, q.Agent = host, cmp.Or(s.Authority.Trust().Clients.Agents[q.Client], q.Agent)
+	return s.show(w, r, q, session)
 }
 
 // checkClient checks that the redirect URI is the client's, and sets the client's name. It returns
@@ -175,7 +175,7 @@ func (s *server) finish(w http.ResponseWriter, r *http.Request, q *request, code
 // reasonOf returns the text of an error for the person.
 func reasonOf(err error) string {
 	if e, ok := errors.AsType[*api.Error](err); ok && e.Detail != "" {
-		return strings.TrimSuffix(e.Detail+"; "+e.Hint, "; ")
+		return strings.TrimSuffix(e.Detail+" ("+e.Hint+")", " ()")
 	}
 	return "the node's log has the reason"
 }

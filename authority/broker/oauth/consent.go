@@ -33,11 +33,7 @@ type question struct {
 }
 
 // show asks the person about a request of a checked client.
-func (s *server) show(w http.ResponseWriter, r *http.Request, q *request) error {
-	session, err := s.Require(w, r, broker.Need{})
-	if session == nil {
-		return err
-	}
+func (s *server) show(w http.ResponseWriter, r *http.Request, q *request, session *broker.Session) (err error) {
 	asked := &question{Request: q, Session: session.ID, Again: r.URL.RequestURI()}
 	if asked.Shown, err = s.preview(r, q, session); err != nil {
 		return s.refused(w, r, asked, session, nil, err)
@@ -70,7 +66,7 @@ func (s *server) refused(w http.ResponseWriter, r *http.Request, q *question, se
 		}
 	}
 	if errors.Is(refusal, api.CodePolicyDenied) && q.Shown != nil && q.Request.Client != loginClient {
-		return s.ask(w, q, session, answer, "This much is not allowed; take something away, or deny. The reason: "+reasonOf(refusal))
+		return s.ask(w, q, session, answer, "The policy refuses this request. It may allow less. Its reason: "+reasonOf(refusal))
 	}
 	return s.finish(w, r, q.Request, "", refusal)
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"net/url"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -13,6 +14,7 @@ func detailsOf(conditions ...string) string {
 }
 
 func TestPersonTakesRightsAway(t *testing.T) {
+	t.Parallel()
 	f := start(t)
 	p := f.open()
 	o := f.redeem(f.allow(p, "action:corp", "write", "resource1:corp", "docs/**", "only:corp", "docs/my plan", "calls:corp", "5", "ttl", "600")).ok()
@@ -45,6 +47,7 @@ func TestPersonTakesRightsAway(t *testing.T) {
 }
 
 func TestConsentInAnotherBrowser(t *testing.T) {
+	t.Parallel()
 	f := start(t)
 	own, yes := f.open(), url.Values{"decision": {"allow"}}
 	mallory := f.Browser(map[string]any{"sub": "mallory", "groups": []string{"dev"}})
@@ -55,6 +58,7 @@ func TestConsentInAnotherBrowser(t *testing.T) {
 }
 
 func TestNoOpenRedirect(t *testing.T) {
+	t.Parallel()
 	f := start(t)
 	for _, uri := range []string{
 		"http://app.example/", "http://127.0.0.1.evil.example/", "http://127.0.0.1@evil.example/", `https://app.example\@evil.example/`, "//evil.example", "https:///evil.example",
@@ -101,6 +105,7 @@ func TestNoOpenRedirect(t *testing.T) {
 }
 
 func TestConsentShowsHostileText(t *testing.T) {
+	t.Parallel()
 	f := start(t)
 	const markup, hidden = "<img src=x>", "\u202e\u200b"
 	f.client = f.register(markup+hidden+"\x1b\n", appCallback).ok().Client
@@ -112,10 +117,14 @@ func TestConsentShowsHostileText(t *testing.T) {
 		for name := range strings.FieldsSeq("client_id redirect_uri state scope resource audience role agent host ttl dpop_jkt") {
 			changes = append(changes, []string{name, text}, append(login, name, text))
 		}
+		var wg sync.WaitGroup // pages share their quorum reads
 		for _, change := range changes {
-			if p := f.open(change...); p.Status >= 500 || strings.Contains(p.Body, "<img") || strings.ContainsAny(p.Text()+p.URL.Query().Get("error_description"), hidden+"\x1b") {
-				t.Errorf("%q: %d %q", change, p.Status, p.Text())
-			}
+			wg.Go(func() {
+				if p := f.open(change...); p.Status >= 500 || strings.Contains(p.Body, "<img") || strings.ContainsAny(p.Text()+p.URL.Query().Get("error_description"), hidden+"\x1b") {
+					t.Errorf("%q: %d %q", change, p.Status, p.Text())
+				}
+			})
 		}
+		wg.Wait()
 	}
 }

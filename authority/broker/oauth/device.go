@@ -112,7 +112,7 @@ func (s *server) deviceConsent(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	q.Device, q.Machine = t.Device, &t.machine
-	return s.show(w, r, q)
+	return s.show(w, r, q, session)
 }
 
 // deviceAnswer has an authorization code for a device, or the reason why it gets none.

@@ -10,9 +10,12 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/writ-dev/writ/authority/api"
 )
 
 func TestClientDocuments(t *testing.T) {
+	t.Parallel()
 	f := start(t)
 	var connections atomic.Int64
 	sent, waiting, release := make(chan int, 1), make(chan bool), make(chan bool)
@@ -90,6 +93,13 @@ func TestClientDocuments(t *testing.T) {
 	wg.Wait()
 	expect(t, hers, 400, "still being fetched")
 	expect(t, his, 200, "Editor")
+
+	root := f.Root()
+	defer root.Close()
+	f.Push(trusted + "private = ['127.0.0.0/8']\nagents = {'" + f.client + "' = 'editor'}")
+	_, err := root.RegisterAgent(t.Context(), &api.AgentRequest{Name: "editor", Owner: "corp:bob", Purpose: "test", Ceiling: []string{"for corp action read"}})
+	check(t, err)
+	f.introspect(f.signIn().is("", `"scope":"read"`)).is("", `"act":{"sub":"editor"}`)
 	f.Push(trusted)
 	expect(t, f.open(), 400, "public address")
 }

@@ -37,6 +37,7 @@ type tokenRequest struct {
 	form   url.Values         // of the body; only audience can have several values
 	client string             // the client_id, which nothing has authenticated
 	proof  verify.HolderProof // set by holder
+	share  capability.TokenID // a code or a grant: its thief gets only a part of the subject's places for proofs
 }
 
 func readForm(r *http.Request) (*tokenRequest, error) {
@@ -93,7 +94,7 @@ func (s *server) holder(r *tokenRequest, subject string) (string, error) {
 	sum := sha256.Sum256([]byte(subject))
 	key, err := r.proof.(interface {
 		OwnKey(verify.Party) (capability.HolderKey, error)
-	}).OwnKey(verify.Party{Subject: [16]byte(sum[:])})
+	}).OwnKey(verify.Party{Subject: [16]byte(sum[:]), Branch: capability.BranchID(r.share)})
 	switch {
 	case errors.Is(err, capability.CodeUnavailable):
 		return "", &api.Error{Code: capability.CodeUnavailable, Detail: "this subject has sent too many proofs"}
@@ -164,6 +165,7 @@ func (s *server) redeem(r *tokenRequest, c *code) (*api.ExchangeResponse, error)
 	if err := r.sameTarget(c.Resource, c.Audiences...); err != nil {
 		return nil, err
 	}
+	r.share = c.ID
 	holder, err := s.holder(r, c.Subject)
 	if err != nil {
 		return nil, err
@@ -198,6 +200,12 @@ type refresh struct {
 	Bound                       bool   // the grant has a key, and the token does not rotate
 }
 
+// IsRefresh reports whether a request is a refresh. If its answer is lost, it can be sent once more.
+func IsRefresh(path string, body []byte) bool {
+	form, _ := url.ParseQuery(string(body))
+	return path == "/oauth/token" && form.Get("grant_type") == "refresh_token"
+}
+
 func (s *server) refreshToken(r *tokenRequest) (*api.ExchangeResponse, error) {
 	text, t := r.form.Get("refresh_token"), new(refresh)
 	if err := s.open("refresh_token", strings.TrimPrefix(text, refreshPrefix), t); err != nil {
@@ -227,6 +235,7 @@ func (s *server) next(r *tokenRequest, t *refresh) (_ *api.ExchangeResponse, err
 	if _, err := s.Authority.Identity(t.Grant); err != nil {
 		return nil, err
 	}
+	r.share = t.Grant
 	if exchange.Holder, err = s.holder(r, t.Subject); err != nil {
 		return nil, err
 	}

@@ -13,6 +13,7 @@ import (
 )
 
 func TestCodeGivesACapability(t *testing.T) {
+	t.Parallel()
 	f := start(t)
 	p := f.open("scope", "read write delete offline_access", "resource", "https://FILES.example:443/mcp/")
 	expect(t, p, 200, "corp:alice", "App not checked", "Access goes to app.example", "read write only on", `everything below "docs"`, "1 day")
@@ -32,6 +33,7 @@ func TestCodeGivesACapability(t *testing.T) {
 }
 
 func TestStolenCode(t *testing.T) {
+	t.Parallel()
 	f := start(t)
 	other, code, late := f.register("Other", appCallback).Client, f.allow(f.open()), f.allow(f.open())
 	thieves := func() {
@@ -60,6 +62,7 @@ func TestStolenCode(t *testing.T) {
 }
 
 func TestUsedFromManyPlacesAtOnce(t *testing.T) {
+	t.Parallel()
 	f := start(t)
 	code, first := f.allow(f.open()), f.signIn()
 	for most, call := range map[int]func() *outcome{1: func() *outcome { return f.redeem(code) }, 2: func() *outcome { return f.refresh(first) }} {
@@ -83,6 +86,7 @@ func TestUsedFromManyPlacesAtOnce(t *testing.T) {
 }
 
 func TestRefreshTokensRotate(t *testing.T) {
+	t.Parallel()
 	f := start(t)
 	apart := f.signIn()
 	// Each digit uses that refresh token: 0 came with the code, and 1 with the first refresh.
@@ -111,6 +115,7 @@ func TestRefreshTokensRotate(t *testing.T) {
 }
 
 func TestRefreshTokenWithAKey(t *testing.T) {
+	t.Parallel()
 	f := start(t)
 	code := f.allow(f.open("dpop_jkt", f.newKey()))
 	withoutTheKey := func(call func(*flow) *outcome) {
@@ -140,6 +145,7 @@ func TestRefreshTokenWithAKey(t *testing.T) {
 }
 
 func TestAccessEnds(t *testing.T) {
+	t.Parallel()
 	f := start(t)
 	root := f.Root()
 	defer root.Close()
@@ -173,6 +179,7 @@ func TestAccessEnds(t *testing.T) {
 }
 
 func TestRoleShrinksButDoesNotGrow(t *testing.T) {
+	t.Parallel()
 	f := start(t)
 	o := f.signIn()
 	f.Push(strings.NewReplacer("read write", "read delete", "docs/** src/**", "**").Replace(filesTrust))
@@ -183,6 +190,7 @@ func TestRoleShrinksButDoesNotGrow(t *testing.T) {
 }
 
 func TestCodeFlowOverAFailover(t *testing.T) {
+	t.Parallel()
 	f := newFlow(t, brokertest.StartCluster(t, filesTrust))
 	first, page := f.signIn(), f.open()
 	second, code := f.refresh(first).ok(), f.allow(f.open())
