@@ -140,4 +140,11 @@ func TestApprovals(t *testing.T) {
 	p.during("task", sh(`writ mint --audience corp --subject s --owner o --purpose p --approval release > t; writ inspect < t
 		writ approval request < t | writ inspect; writ approval list --all`,
 		"unapproved release.*declare approval.*approved for the task"), "Approve this task?", "Approve")
+
+	// The same on the command line. The agent's reason must not reach the terminal as it is.
+	mcpDaemon(t, `writ run --with github `+grant+`--reason "$(printf '\033[2Jtrust me')" -- gh api repos/acme/app/issues -f title=late`, "waiting for an approval")
+	a.laptop(t).login(`writ login --role approver; ID=$(writ approval list | awk 'NR == 2 { print $1 }')
+		writ approval show $ID; writ approval approve --calls 2 $ID; writ approval deny $ID || writ approval revoke $ID`,
+		func(address, _ string) { p.open(address); p.press("Allow") },
+		`"title" = "late"`, "of 200 calls spent", "[U+001B][2Jtrust me", "approved for 2 calls", "no longer open", "cancelled")
 }
