@@ -15,6 +15,7 @@ import (
 	"github.com/writ-dev/writ/authority/internal/propose"
 	"github.com/writ-dev/writ/authority/policy"
 	"github.com/writ-dev/writ/authority/state"
+	"github.com/writ-dev/writ/authority/trust"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/minter"
 	"github.com/writ-dev/writ/internal/approval"
@@ -84,6 +85,25 @@ func (a *Authority) addApprovals(r *state.TokenRecord) (caveats []minter.Caveat,
 		caveats = append(caveats, minter.Caveat{ThirdParty: &minter.ThirdParty{Condition: condition}, To: s.Public(), Location: approval.Location})
 	}
 	return caveats, nil
+}
+
+// approvalsOfTokens returns the approvals that the policy would demand now for the tokens of an
+// OAuth client's grant. The client cannot ask for them later. Refusals are left to the exchange.
+func (a *Authority) approvalsOfTokens(ctx context.Context, c Call, grant *minting, p *trust.Preview) (all []string) {
+	for _, audience := range p.Audiences {
+		in, err := a.policyInput(c, grant)
+		if err != nil {
+			return nil
+		}
+		in.Kind, in.Origin.Flow = policy.KindExchange, policy.FlowRefresh
+		in.Request = policy.Request{Audience: audience, Subject: in.Request.Subject, TTLSeconds: int64(min(p.TTL, state.MaxTTL) / time.Second)}
+		in.Request.Conditions = conditionsFor(&in.Request, p.Conditions)
+		in.Request.Actions = policy.Actions(in.Request.Conditions, nil)
+		if v, err := a.decide(ctx, in, func(*policy.Decision) error { return nil }); err == nil {
+			all = append(all, only(v.Require, "approved", "when")...)
+		}
+	}
+	return all
 }
 
 // approvalNode implements approvals.Node.

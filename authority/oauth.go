@@ -42,6 +42,9 @@ func (a *Authority) Preview(ctx context.Context, req *trust.Request) (*trust.Pre
 	}
 	p.Conditions = distinct(append(p.Conditions, conditionsFor(form, d.Conditions)...))
 	p.Require, p.TTL = except(d.Require, policy.RequireHolder), d.Shorten(p.TTL)
+	if req.Client != trust.CLI && !o.Operator {
+		p.Require = distinct(append(p.Require, a.approvalsOfTokens(ctx, c, m, p)...))
+	}
 	return p, nil
 }
 

@@ -86,7 +86,7 @@ func TestConsentWaits(t *testing.T) {
 	}
 	pending := func() api.ApprovalInfo { return must(r.root.Approvals(t.Context(), false, "")).Approvals[0] }
 
-	r.policy("grant", `{"allow":true,"require":["`+onWrites+`"]}`)
+	r.policy("exchange", `{"allow":true,"require":["`+onWrites+`"]}`)
 	want(t, redeem(consent("read")), "approved: false, missing: 0")
 	p := consent("read write")
 	sees(t, reload(p), "0 of 1 approvers in release")

@@ -103,12 +103,15 @@ func (m *memory) settle(r *ApprovalRecord, now int64) {
 		c, ok := m.revoked.subjects[nameHash(v.Subject)]
 		return ok && v.Credential.Millis() <= c.until
 	}
-	switch task := m.tokens.find(r.Task); {
+	task := m.tokens.find(r.Task)
+	switch ended := task == nil || m.isRevoked(task, nil); {
 	case !pending && r.Status != api.ApprovalApproved:
 	case pending && now >= r.Ends:
 		r.Status = api.ApprovalExpired
-	case now < r.Ends && (task == nil || m.isRevoked(task, nil)):
+	case pending && ended:
 		r.Status = api.ApprovalCancelled
+	case ended:
+		r.Ends = min(r.Ends, now) // the call may have run, so it stays approved
 	case pending:
 		r.Votes = slices.DeleteFunc(r.Votes, func(v ApprovalVote) bool {
 			e := m.tokens.find(v.Credential)

@@ -169,7 +169,11 @@ func aboutApproval[T any](a *app, cmd *cobra.Command, call func(context.Context,
 func printStanding(p *printer, s *api.ApprovalStatus) { p.line("%s", approvals.Standing(*s)) }
 
 func newApprovalShow(a *app) *cobra.Command {
-	return aboutApproval(a, &cobra.Command{Use: "show ID", Short: "show the call, the agent and the budgets of a request"},
+	return aboutApproval(a, &cobra.Command{
+		Use: "show ID", Short: "show the call, the agent and the budgets of a request",
+		Long: `Show a request: first the call as the service saw it, then the agent, its limits and its
+budgets. The purpose and the agent's words come last; nobody has checked them.`,
+	},
 		func(ctx context.Context, c *operator.Client, id capability.TokenID) (*api.ApprovalInfo, error) {
 			return c.Approval(ctx, id)
 		}, a.printApproval)
@@ -246,12 +250,19 @@ If several people must agree, the narrowest of their answers counts.`,
 }
 
 func newApprovalDeny(a *app) *cobra.Command {
-	return newDecision(a, new(api.ApprovalDecision), &cobra.Command{Use: "deny ID", Short: "deny a request; one denial ends it"})
+	return newDecision(a, new(api.ApprovalDecision), &cobra.Command{
+		Use: "deny ID", Short: "deny a request",
+		Long: `Deny a request. One denial ends it. The same call gets this answer for ten minutes.`,
+	})
 }
 
 func newApprovalRevoke(a *app) *cobra.Command {
 	var r api.ApprovalRevocation
-	cmd := aboutApproval(a, &cobra.Command{Use: "revoke ID", Short: "cancel a request, or end an approval and the tokens that carry it"},
+	cmd := aboutApproval(a, &cobra.Command{
+		Use: "revoke ID", Short: "cancel a request, or end an approval",
+		Long: `Cancel a request, or end an approval and the tokens that carry it. The run goes on, and
+must ask again. Approvers, the people behind the request and revokers may do this.`,
+	},
 		func(ctx context.Context, c *operator.Client, id capability.TokenID) (*api.ApprovalStatus, error) {
 			return c.RevokeApproval(ctx, id, r)
 		}, printStanding)
