@@ -23,7 +23,6 @@ import (
 
 // rig is a cluster of keepers. Its registry has the tokens of tokenOf.
 type rig struct {
-	Registry
 	testing.TB
 	nodes     map[string]*Keeper
 	silent    map[string]bool
@@ -44,6 +43,8 @@ func (r *rig) Token(id capability.TokenID) (*state.TokenRecord, error) {
 
 func (r *rig) Origin(capability.TokenID) state.Origin    { return state.Origin{} }
 func (r *rig) ForgottenUses() ([]state.Forgotten, error) { return r.forgotten, nil }
+
+func (r *rig) RevokedAt(capability.TokenID, capability.BranchID) int64 { return 0 }
 
 func newRig(tb testing.TB, maxBytes int64, names ...string) *rig {
 	r := &rig{TB: tb, nodes: make(map[string]*Keeper), silent: make(map[string]bool)}

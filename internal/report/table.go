@@ -68,8 +68,9 @@ type Table struct {
 type window struct {
 	keys    []byte
 	rows    []entry
-	index   map[uint64]int // by the hash of a key
-	shares  map[capability.TokenID]share
+	index   []uint16                   // a hash table of row numbers, from 1
+	tokens  map[capability.TokenID]int // in shares
+	shares  []share
 	singles int
 }
 
@@ -84,7 +85,7 @@ type entry struct {
 }
 
 func newWindow() *window {
-	return &window{index: make(map[uint64]int), shares: make(map[capability.TokenID]share)}
+	return &window{tokens: make(map[capability.TokenID]int)}
 }
 
 // NewTable returns an empty table.
@@ -102,7 +103,10 @@ func (c *Call) appendKey(b []byte) (key []byte, ends [3]int) {
 	ends[2] = len(b)
 	b = appendText(appendText(b, c.Action, maxAction), c.Route, maxRoute)
 	ends[1] = len(b)
-	client := Network(c.Client).Addr().As16()
+	client := c.Client.As16() // as Network, but faster
+	if client[15] = 0; !c.Client.Unmap().Is4() {
+		clear(client[6:])
+	}
 	b = append(append(b, c.Branch[:]...), client[:]...)
 	end := len(b) + maxResource
 	for i, segment := range c.Resource {
@@ -164,33 +168,65 @@ func (t *Table) Add(c *Call) {
 		default:
 		}
 	}
-	if c.Detail != (Detail{}) && w.addSingle(key, c) || c.Counted {
+	if len(c.Reference)+len(c.Before)+len(c.After)+len(c.Arguments) > 0 && w.addSingle(key, c) || c.Counted {
 		return
 	}
 	for level, most := range [...]struct{ table, token int }{{tableDetails, tokenDetails}, {tableRoutes, tokenRoutes}, {tableRows, tableRows}} {
 		key = key[:ends[level]]
-		hash := maphash.Bytes(t.seed, key)
-		if i, ok := w.index[hash]; ok {
-			if e := &w.rows[i]; bytes.Equal(w.keys[e.from:e.to], key) && e.count < math.MaxUint32 {
-				e.first, e.last, e.count, e.cost = min(e.first, c.Millis), max(e.last, c.Millis), e.count+1, e.cost+c.Cost
-				return
-			}
+		slot := w.slot(maphash.Bytes(t.seed, key), key)
+		if *slot != 0 {
+			e := &w.rows[*slot-1]
+			e.first, e.last, e.count, e.cost = min(e.first, c.Millis), max(e.last, c.Millis), e.count+1, e.cost+c.Cost
+			return
 		}
-		if s := w.shares[c.Token]; len(w.rows) < most.table && s.rows < most.token {
+		if len(w.rows) >= most.table {
+			continue
+		}
+		if s := w.share(c.Token); s.rows < most.token {
 			s.rows++
-			w.shares[c.Token], w.index[hash] = s, len(w.rows)
 			w.add(key, c, nil)
+			*slot = uint16(len(w.rows))
 			return
 		}
 	}
 	t.dropped.Add(1)
 }
 
+// slot returns the place of a key in the index. It holds 0 if no row can take the call.
+func (w *window) slot(hash uint64, key []byte) *uint16 {
+	const slots = 2 * tableRows
+	if w.index == nil {
+		w.index = make([]uint16, slots)
+	}
+	for ; ; hash++ {
+		slot := &w.index[hash%slots]
+		if *slot == 0 {
+			return slot
+		}
+		if e := &w.rows[*slot-1]; bytes.Equal(w.keys[e.from:e.to], key) && e.count < math.MaxUint32 {
+			return slot
+		}
+	}
+}
+
+// share returns the share of a token. Call it only if the table has room for the token's first row.
+func (w *window) share(token capability.TokenID) *share {
+	i, ok := w.tokens[token]
+	if !ok {
+		i = len(w.shares)
+		w.tokens[token], w.shares = i, append(w.shares, share{})
+	}
+	return &w.shares[i]
+}
+
 // addSingle gives a call a row of its own, if there is room for it.
 func (w *window) addSingle(key []byte, c *Call) bool {
-	s := w.shares[c.Token]
+	if len(w.rows) == tableRows {
+		return false
+	}
+	s := w.share(c.Token)
 	switch write := c.Before != "" || c.After != ""; {
-	case write && s.writes < tokenWrites && len(w.rows) < tableRows:
+	case write && s.writes < tokenWrites:
 		s.writes++
 	case !write && s.singles < tokenSingles && w.singles < tableSingles && len(w.rows) < tableRoutes:
 		s.singles++
@@ -198,7 +234,6 @@ func (w *window) addSingle(key []byte, c *Call) bool {
 	default:
 		return false
 	}
-	w.shares[c.Token] = s
 	own := func(s string, most int) string { return strings.Clone(cut(s, most)) }
 	w.add(key, c, &Detail{own(c.Reference, maxReference), own(c.Before, maxVersion), own(c.After, maxVersion), own(c.Arguments, MaxArguments)})
 	return true
@@ -241,8 +276,8 @@ func (t *Table) Take() (batches []*Batch) {
 	}
 	clear(w.rows)
 	clear(w.index)
-	clear(w.shares)
-	w.keys, w.rows, w.singles = w.keys[:0], w.rows[:0], 0
+	clear(w.tokens)
+	w.keys, w.rows, w.shares, w.singles = w.keys[:0], w.rows[:0], w.shares[:0], 0
 	return batches
 }
 
