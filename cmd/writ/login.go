@@ -220,7 +220,7 @@ func (a *app) showLogins(cmd *cobra.Command, logins []*login) error {
 			p.field("ends", a.when(l.NotAfter))
 			for _, c := range limits {
 				if !strings.HasPrefix(c.Condition, "holder ") {
-					p.field("limit", cmp.Or(c.Description, "an attestation or an approval"))
+					p.field("limit", cmp.Or(strings.TrimPrefix(c.Description, "in a grant: tokens "), "only with an attestation or an approval"))
 				}
 			}
 		}

@@ -139,6 +139,8 @@ func (t *devices) decide(id, code string, refusal error, now time.Time) bool {
 	return true
 }
 
+var errPending = refuse("authorization_pending", "the person has not decided yet")
+
 // poll returns the authorization code, or an error of RFC 8628, section 3.5.
 func (t *devices) poll(id string, now time.Time) (code string, err error) {
 	t.lock(now)
@@ -155,5 +157,5 @@ func (t *devices) poll(id string, now time.Time) (code string, err error) {
 	case pause < deviceInterval/2:
 		return "", refuse("slow_down", "wait longer between two requests")
 	}
-	return "", refuse("authorization_pending", "the person has not decided yet")
+	return "", errPending
 }

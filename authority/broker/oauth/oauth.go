@@ -101,7 +101,9 @@ func (s *server) jsonHandler(success int, handle func(*http.Request) (any, error
 		status := success
 		out, err := handle(r)
 		if err != nil {
-			s.LogRefusal(r, err)
+			if !errors.Is(err, errPending) {
+				s.LogRefusal(r, err)
+			}
 			f := failureOf(err, "invalid_grant")
 			if out, status = f, f.status; f.retry > 0 {
 				w.Header().Set("Retry-After", strconv.Itoa(int(f.retry/time.Second)))
