@@ -75,11 +75,13 @@ func TestConsentWaits(t *testing.T) {
 		}.Encode()), url.Values{"decision": {"allow"}})
 	}
 	reload := func(p *brokertest.Page) *brokertest.Page { return alice.Get(p.URL.String()) }
+	var last string
 	redeem := func(p *brokertest.Page) string {
 		answer := post("/oauth/token", "x-www-form-urlencoded", url.Values{
 			"grant_type": {"authorization_code"}, "client_id": {client}, "code": {p.URL.Query().Get("code")}, "code_verifier": {"dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk"},
 		}.Encode())
 		if token, ok := answer["access_token"].(string); ok {
+			last = token
 			return fmt.Sprint("approved: ", !approval.Open(token), ", missing: ", len(must(capability.Parse(token)).Missing()))
 		}
 		return fmt.Sprint(answer["error"])
@@ -100,6 +102,15 @@ func TestConsentWaits(t *testing.T) {
 	sees(t, reload(wider), "a person denied")
 	want(t, redeem(reload(p)), "approved: true, missing: 0")
 	want(t, redeem(reload(p)), "invalid_grant")
+	var story []string
+	for _, s := range must(r.root.Trace(t.Context(), must(must(capability.Parse(last)).Inspect()).Identifier.ID)).Steps {
+		story = append(story, fmt.Sprint(s.Kind, " by ", s.By, ", judged: ", s.Policy != ""))
+		for _, e := range s.Events {
+			story = append(story, e.Action+" by "+e.By)
+		}
+	}
+	want(t, strings.Join(story, "; "), "session by corp:alice, judged: false; approval-ask by corp:alice; approval-approve by corp:bob; "+
+		"approval-ask by corp:alice; approval-deny by corp:bob; grant by corp:alice, judged: true; approval-use by system; token by corp:alice, judged: true")
 
 	r.policy("grant", `{"allow":true,"require":["approved nobody"]}`)
 	sees(t, consent("read"), "nobody can decide this")

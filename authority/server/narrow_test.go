@@ -139,6 +139,10 @@ func TestEveryEndpointIsNarrowed(t *testing.T) {
 		"getDetectors":      {},
 		"setDetectors":      {"", `{}`},
 		"tryDetectors":      {"", `{}`},
+		"reportUses":        {"/v1/uses?audience=corp", "\xa1\x01\x01"},
+		"listUses":          {},
+		"forgetUses":        {"", `{"subject":"a","reason":"x"}`},
+		"traceToken":        {"/v1/tokens/" + corp.ID.String() + "/trace", ""},
 		"listSecrets":       {},
 		"removeSecret":      {"/v1/pools/p/secrets/n", ""},
 		"removePoolMember":  {"/v1/pools/p/members/n", ""},
@@ -192,6 +196,8 @@ func TestEveryEndpointIsNarrowed(t *testing.T) {
 			headers := []string{}
 			if strings.HasPrefix(path, "/oauth/") {
 				headers = []string{"Content-Type", "application/x-www-form-urlencoded"}
+			} else if op.OperationID == "reportUses" {
+				headers = []string{"Content-Type", "application/cbor"}
 			}
 			var others []string
 			for a := range actions {

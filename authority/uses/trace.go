@@ -32,12 +32,12 @@ type record struct {
 	At       int64
 	NotAfter int64 `json:"not_after"`
 
-	Action, Actor, Subject, Owner, Purpose, Audience, Role         string
-	Kind, Branch, Holder, Device, Detector, Policy, Detail, Reason string
-	Token, Parent, Session                                         capability.TokenID
-	Audiences, Caveats, Act                                        []string
-	Reached                                                        []capability.TokenID
-	Decision                                                       struct {
+	Action, Actor, Subject, Owner, Purpose, Audience, Role, Approval string
+	Kind, Branch, Holder, Device, Detector, Policy, Detail, Reason   string
+	Token, Parent, Session                                           capability.TokenID
+	Audiences, Caveats, Act                                          []string
+	Reached                                                          []capability.TokenID
+	Decision                                                         struct {
 		Version uint64
 		Hash    string `json:"input_sha256"`
 	}
@@ -225,7 +225,7 @@ func (t *tracer) note(r *record) {
 	if r.Kind != "branch" {
 		r.Branch = ""
 	}
-	words := slices.DeleteFunc([]string{r.Detector, r.Kind, r.Branch, r.Policy, r.Device, r.Detail, r.Reason}, func(s string) bool { return s == "" })
+	words := slices.DeleteFunc([]string{r.Approval, r.Detector, r.Kind, r.Branch, r.Policy, r.Device, r.Detail, r.Reason}, func(s string) bool { return s == "" })
 	e := api.TraceEvent{Time: time.UnixMilli(r.At).UTC(), Record: r.number, Action: r.Action, By: r.Actor, Detail: strings.Join(words, ", ")}
 	for i := range about {
 		t.Steps[i].Events = append(t.Steps[i].Events, e)
