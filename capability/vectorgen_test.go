@@ -419,6 +419,9 @@ func dischargeVectors() []vector {
 	declare("declares without a seal", 2, raw("declare role admin"), vectorField{"role", "string", ""})
 	set("with the seal of other declarations", "discharge_invalid", r, raw("declare role admin", seal, bound))
 	set("declare in the root", "unknown_caveat", rawRoot("declare device d1"))
+	set("unapproved", "approval_required", r, raw("unapproved release", bound))
+	set("unapproved, for another action", "ok", r, raw("unapproved when action push release", bound))
+	set("unapproved in the root", "unknown_caveat", rawRoot("unapproved when action push release"))
 	return m.out
 }
 
