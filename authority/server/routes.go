@@ -141,7 +141,7 @@ var (
 // routes returns all endpoints.
 func routes() []*route {
 	post, get := http.MethodPost, http.MethodGet
-	all := append(slices.Concat(approvalRoutes(), attestRoutes(), usesRoutes(), watchRoutes(), clusterRoutes(), custodyRoutes(), policyRoutes(), secretRoutes(), trustRoutes()), []*route{
+	all := append(slices.Concat(approvalRoutes(), attestRoutes(), usesRoutes(), watchRoutes(), clusterRoutes(), custodyRoutes(), policyRoutes(), secretRoutes(), surveyRoutes(), trustRoutes()), []*route{
 		{method: post, pattern: "/v1/tokens", id: "issueToken", summary: "Issue a token",
 			needs: "issue audiences/AUD/tokens", lane: laneIssues,
 			endpoint: withBody(issueAccess, issue)},

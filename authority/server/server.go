@@ -129,6 +129,7 @@ type Server struct {
 	memory      *room                              // bytes for requests in progress
 	streams     *room                              // open feeds
 	snapshots   *room                              // feeds that send a snapshot
+	surveys     *room                              // see inTurn
 	root        rootAlarm
 	refusals    *refusals
 	lanes       lanes
@@ -182,6 +183,7 @@ func New(cfg Config) (*Server, error) {
 	s.refusals = newRefusals()
 	s.streams = newRoom(cfg.Limits.Streams, cfg.Limits.PerCaller, true)
 	s.snapshots = newRoom(cfg.Limits.Streams, snapshotsPerCaller, false)
+	s.surveys = newRoom(surveysAtOnce, 1, false)
 	s.metrics = newMetrics(s)
 	for _, rt := range routes() {
 		s.mux.Handle(rt.method+" "+rt.pattern, s.serve(rt))

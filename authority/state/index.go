@@ -31,6 +31,7 @@ func requestKey(actor string, request capability.TokenID) name16 {
 type tokenEntry struct {
 	id, tail          [16]byte
 	subject, audience name16
+	traits
 	request           name16 // of (issuer, request id); zero for none
 	notAfter          int64  // Unix ms
 	keep              int64  // Unix ms; when the record may be deleted
@@ -133,7 +134,7 @@ func (t *tokenIndex) add(r *TokenRecord) {
 		notAfter: r.NotAfter, keep: keepUntil(r), epoch: r.Epoch, generation: r.Generation,
 		holders: len(r.Holders) > 0, used: true, grant: len(r.Grant) > 0, issuer: t.issued(issuer),
 		admitted: r.Admitted() != capability.TokenID{}, session: r.IsSession(),
-		parentHolders: r.Parent != nil && len(r.Parent.Holders) > 0,
+		parentHolders: r.Parent != nil && len(r.Parent.Holders) > 0, traits: traitsOf(r),
 	}
 	if e.admitted {
 		t.admitted[e.subject]++
