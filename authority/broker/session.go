@@ -89,7 +89,7 @@ const sessionCookie = "session"
 // session returns the browser's live session, or nil.
 func (b *Broker) session(r *http.Request) (*Session, error) {
 	s := new(Session)
-	if genuine := b.Open(sessionCookie, b.cookie(r, sessionCookie), &s.ID) == nil; !genuine {
+	if genuine := b.OpenCookie(r, sessionCookie, &s.ID) == nil; !genuine {
 		return nil, nil
 	}
 	// Another node may have made or revoked the session a moment ago.
@@ -124,6 +124,20 @@ func (b *Broker) cookie(r *http.Request, name string) string {
 	return ""
 }
 
+// SealCookie gives the browser a value that only nodes can read, for the time life.
+func (b *Broker) SealCookie(w http.ResponseWriter, name string, v any, life time.Duration) error {
+	sealed, err := b.Seal(name, v, life)
+	if err == nil {
+		b.setCookie(w, name, sealed, life)
+	}
+	return err
+}
+
+// OpenCookie is the reverse of SealCookie.
+func (b *Broker) OpenCookie(r *http.Request, name string, into any) error {
+	return b.Open(name, b.cookie(r, name), into)
+}
+
 // setCookie deletes the cookie if life is 0.
 func (b *Broker) setCookie(w http.ResponseWriter, name, value string, life time.Duration) {
 	http.SetCookie(w, &http.Cookie{
@@ -140,6 +154,7 @@ var homePage = page.New(`<dl class="facts">
 </dl>
 <ul class="choices">
 <li><a href="/approvals">Requests that wait for approval</a></li>
+<li><a href="/console">The console, for operators</a></li>
 <li><a href="/device">Sign in a machine without a browser</a></li>
 </ul>
 <form method="post" action="/signout"><button>Sign out</button></form>`)

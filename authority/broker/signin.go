@@ -232,12 +232,9 @@ func (b *Broker) openSession(w http.ResponseWriter, r *http.Request, v *verified
 	if err != nil {
 		return err
 	}
-	life := s.NotAfter.Sub(b.Authority.Now())
-	sealed, err := b.Seal(sessionCookie, s.ID, life)
-	if err != nil {
+	if err := b.SealCookie(w, sessionCookie, s.ID, s.NotAfter.Sub(b.Authority.Now())); err != nil {
 		return err
 	}
-	b.setCookie(w, sessionCookie, sealed, life)
 	// With the slash, no text in Return can name another host.
 	http.Redirect(w, r, b.Issuer+"/"+strings.TrimPrefix(v.Return, "/"), http.StatusSeeOther)
 	return nil

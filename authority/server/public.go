@@ -17,6 +17,7 @@ import (
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/broker"
 	"github.com/writ-dev/writ/authority/broker/approvalpage"
+	"github.com/writ-dev/writ/authority/broker/console"
 	"github.com/writ-dev/writ/authority/broker/oauth"
 )
 
@@ -42,6 +43,7 @@ func (s *Server) mount() {
 		return 0
 	}))
 	approvalpage.Mount(b)
+	console.Mount(b, s.connectConsole)
 	s.measureApprovals()
 	oauth.Mount(b, s.mux)
 	b.API("POST /oauth/introspect", s.mux.ServeHTTP)

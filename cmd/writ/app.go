@@ -142,7 +142,7 @@ Begin with a throw-away authority:
 	add("agents", newLogin(a), newLogout(a), newRun(a), newAgent(a), newGrant(a), newApproval(a), newSecret(a), newLocal(a), newActivity(a), newTrace(a), newGateway(a), newMCP(a), newScan(a), newWatch(a))
 	add("tokens", newMint(a), newAttenuate(a), newInspect(a), newVerify(a), newRevoke(a), newKey(a), newProof(a), newDischarge(a))
 	add("authority", newTokens(a), newService(a), newTrust(a), newKeys(a), newDevice(a), newRego(a), newAudit(a))
-	add("operate", newDev(a), newServe(a), newCluster(a), newDemo(a), newDoctor(a))
+	add("operate", newDev(a), newServe(a), newCluster(a), newDemo(a), newDoctor(a), newConsole(a))
 	root.AddCommand(newVersion(a), newCompletion(a), newDemoService(a))
 	root.AddCommand(helpTopics()...)
 	root.SetHelpCommand(newHelp(root))

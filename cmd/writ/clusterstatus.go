@@ -52,31 +52,6 @@ takes a version up once every node knows it.`,
 	return cmd
 }
 
-// caughtUp is how many entries a member may lag and still count as caught up. In a busy cluster
-// no member is at zero all the time.
-const caughtUp = 256
-
-// unwell returns the reason why the cluster is not healthy, or "".
-func unwell(s *api.ClusterStatus) string {
-	if s.Leader == "" {
-		return "no node leads"
-	}
-	for i := range s.Nodes {
-		switch n := &s.Nodes[i]; {
-		case n.State == "removed":
-		case n.State != "active":
-			return fmt.Sprintf("%s is %s", n.Node, n.State)
-		case !n.Answers:
-			return n.Node + " does not answer"
-		case n.Voter != n.Wanted:
-			return n.Node + " has yet to get its vote, or to lose it"
-		case n.Lag > caughtUp:
-			return fmt.Sprintf("%s is %d entries behind", n.Node, n.Lag)
-		}
-	}
-	return ""
-}
-
 // awaitWhole polls the status until the cluster is healthy.
 func awaitWhole(ctx context.Context, c *operator.Client, wait time.Duration) (*api.ClusterStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, wait)
@@ -87,7 +62,7 @@ func awaitWhole(ctx context.Context, c *operator.Client, wait time.Duration) (*a
 	for {
 		s, err := c.Cluster(ctx)
 		if err == nil {
-			if why = unwell(s); why == "" {
+			if why = s.Unwell(); why == "" {
 				return s, nil
 			}
 		} else if e, refused := errors.AsType[*api.Error](err); refused && e.Status/100 == 4 {

@@ -212,14 +212,8 @@ func (a *app) checkMembers(ctx context.Context, c *operator.Client, f *findings)
 	}
 	bad := len(*f)
 	for i := range s.Nodes {
-		switch n := &s.Nodes[i]; {
-		case n.Node == s.Node:
-		case !n.Answers:
-			f.warn("nodes", "is its port for peers open to the others, "+n.Raft+"?", "%s does not answer %s", n.Node, s.Node)
-		case n.DiskFull:
-			f.warn("nodes", "free some space on it", "the disk of %s is full", n.Node)
-		case time.Duration(n.SkewMs)*time.Millisecond > nodeSkew || time.Duration(n.SkewMs)*time.Millisecond < -nodeSkew:
-			f.warn("nodes", "is time synchronized there? timedatectl tells; with 1s it cannot lead", "the clock of %s is %dms off", n.Node, n.SkewMs)
+		if detail, hint := s.Fault(&s.Nodes[i]); detail != "" && s.Nodes[i].Node != s.Node {
+			f.warn("nodes", hint, "%s", detail)
 		}
 	}
 	if len(*f) == bad {
@@ -244,8 +238,6 @@ func anyone(ctx context.Context, url string) (*http.Response, error) {
 const (
 	// maxSkew is the largest clock difference that is not reported.
 	maxSkew = 2 * time.Second
-	// nodeSkew is the same limit between nodes. A node that is 1 s off does not lead.
-	nodeSkew = 500 * time.Millisecond
 	// certificateLeft is the shortest remaining validity of a healthy node's certificate: the
 	// node renews it after two thirds of its 90 days.
 	certificateLeft = 20 * 24 * time.Hour

@@ -36,6 +36,9 @@ var policy = sync.OnceValue(func() string {
 		"'; img-src data:; form-action 'self'; frame-ancestors 'none'; base-uri 'none'"
 })
 
+// Style returns the style sheet, for pages with another layout.
+func Style() string { return style }
+
 // Template is the content of one kind of page.
 type Template struct {
 	parsed func() (*template.Template, error)
@@ -115,6 +118,11 @@ func Visible(s string) string {
 	var b strings.Builder
 	marks := 0
 	for _, r := range s {
+		if r >= ' ' && r <= '~' {
+			marks = 0
+			b.WriteByte(byte(r))
+			continue
+		}
 		if marks++; !unicode.IsMark(r) {
 			marks = 0
 		}
