@@ -196,6 +196,9 @@ func TestExamplesWork(t *testing.T) {
 	binDir := bin(t)
 	env := devEnv(t, binDir)
 	for name, example := range examples(t) {
+		if name == "writ console" {
+			continue // it runs until Ctrl-C: see TestConsole in clients
+		}
 		// The examples that need OPA run in clients, in TestPolicyExamples.
 		if slices.Contains(clusterExamples, name) || slices.Contains([]string{"writ policy test", "writ policy try", "writ policy push"}, name) {
 			continue
