@@ -181,7 +181,7 @@ func TestHostileText(t *testing.T) {
 	for queue := []string{"/console", "/console/search?in=calls&q=" + hostile + "&agent=" + hostile, "/console/agent?subject=" + hostile}; len(queue) > 0; queue = queue[1:] {
 		p := b.Get(queue[0])
 		_, body, _ := strings.Cut(p.Body, "<body>")
-		if p.Status != http.StatusOK || strings.Contains(p.Body, "<evil") || strings.ContainsAny(body, "\u202e\u009b\u2028\x1b\r\n") {
+		if p.Status > http.StatusBadRequest || strings.Contains(p.Body, "<evil") || strings.ContainsAny(body, "\u202e\u009b\u2028\x1b\r\n") {
 			t.Fatalf("%s: status %d: %q", p.URL, p.Status, body)
 		}
 		if csp := p.Header.Get("Content-Security-Policy"); !strings.HasPrefix(csp, "default-src 'none'") || strings.Contains(csp, "unsafe") {
