@@ -72,6 +72,7 @@ var (
 	heavy          = []string{
 		"github.com/open-policy-agent/opa", "github.com/hashicorp/raft", "go.etcd.io/bbolt", "github.com/spf13/cobra", "github.com/google/go-tpm",
 		"google.golang.org/grpc", "github.com/modelcontextprotocol/go-sdk", "github.com/prometheus/client_golang",
+		"github.com/go-jose/go-jose", module + "/authority/oidc",
 		"go.opentelemetry.io/otel/sdk", "go.opentelemetry.io/otel/exporters", "go.opentelemetry.io/proto",
 	}
 )
