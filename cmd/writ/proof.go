@@ -1,11 +1,14 @@
 package main
 
 import (
+	"context"
+	"net/http"
 	"net/url"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/verify"
 	"github.com/writ-dev/writ/caveats/pop"
@@ -19,6 +22,8 @@ type proofOptions struct {
 	method string
 	url    string
 	nonce  string
+
+	requestID, body string
 }
 
 func newProof(a *app) *cobra.Command {
@@ -45,6 +50,8 @@ URL, once, and for half a minute. Programs use the Go package caveats/pop instea
 	f.StringVar(&o.method, "method", "GET", "HTTP `method` of the call")
 	f.StringVar(&o.url, "url", "", "`URL` of the call")
 	f.StringVar(&o.nonce, "nonce", "", "the server's `nonce`, if it asked for one (DPoP-Nonce)")
+	f.StringVar(&o.requestID, "request-id", "", "for the exchange of a grant: the `id` in its Writ-Request-Id")
+	f.StringVar(&o.body, "body", "", "for the exchange of a grant: its body, as `JSON`")
 	return cmd
 }
 
@@ -57,6 +64,9 @@ type proofAnswer struct {
 func (a *app) proof(cmd *cobra.Command, o *proofOptions) error {
 	if o.url == "" {
 		return usage(cmd, "--url is required")
+	}
+	if (o.requestID == "") != (o.body == "") || o.requestID != "" && o.nonce != "" {
+		return usage(cmd, "--request-id and --body need each other, and exclude --nonce")
 	}
 	if o.key == "" {
 		o.key = a.getenv("WRIT_KEY_FILE")
@@ -76,13 +86,38 @@ func (a *app) proof(cmd *cobra.Command, o *proofOptions) error {
 	if err != nil {
 		return err
 	}
-	proof, err := k.Prove(cmd.Context(), pop.Call{
+	proof, err := o.prove(cmd.Context(), k, pop.Call{
 		Method: o.method, URI: o.url, Token: words[0], Nonce: o.nonce, Issued: a.now(),
 	})
 	if err != nil {
 		return usage(cmd, "%s", lower(err.Error()))
 	}
 	return a.emit(cmd, proofAnswer{proof, k.HolderKey().String()}, func(p *printer) { p.line("%s: %s", pop.Header, proof) })
+}
+
+// prove makes the proof. Only pop.Transport can make one that covers a request id and a body.
+func (o *proofOptions) prove(ctx context.Context, k *pop.Key, c pop.Call) (string, error) {
+	if o.requestID == "" {
+		return k.Prove(ctx, c)
+	}
+	r, err := http.NewRequestWithContext(ctx, c.Method, c.URI, strings.NewReader(o.body))
+	if err != nil {
+		return "", err
+	}
+	r.Header.Set("Authorization", pop.Header+" "+c.Token)
+	r.Header.Set(api.HeaderRequestID, o.requestID)
+	resp, err := (&pop.Transport{Signer: k, Base: echoHeader{}}).RoundTrip(r)
+	if err != nil {
+		return "", err
+	}
+	return resp.Header.Get(pop.Header), resp.Body.Close()
+}
+
+// echoHeader sends nothing, and answers with the request's header.
+type echoHeader struct{}
+
+func (echoHeader) RoundTrip(r *http.Request) (*http.Response, error) {
+	return &http.Response{Header: r.Header, Body: http.NoBody}, nil
 }
 
 // open opens the key, in the TPM or in a file.
