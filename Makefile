@@ -114,6 +114,7 @@ bench-gateway: build ## measure the gateway beside a bare reverse proxy
 
 bench-watch: build ## measure use reports, detectors and the console
 	$(GO) test -run '^$$' -bench Console -benchtime 10x ./authority/broker/console
+	$(BENCH) -cpu 1 -bench Export ./authority/export
 	$(BENCH) -cpu 1 -bench Reports ./guard ./internal/report ./authority/uses
 	$(GO) test -run '^$$' -bench Observe ./authority/internal/detect
 	$(GO) run ./internal/clusterbench -only stop -revocations 100

@@ -119,6 +119,9 @@ func (a *Authority) setAdmission(m *minting, req *trust.Request, o *trust.Offer)
 		}
 	}
 	ad := &state.Admission{Identity: identity, Ties: o.Ties, Session: req.Session, Role: o.Role, Flow: req.Flow}
+	if ad.Aliases = state.Aliases(id.Issuer, id.Names()...); ad.Aliases != nil {
+		ad.SignedIn = cmp.Or(id.AuthTime, id.Issued, a.now()/1000)
+	}
 	if shown != (trust.Evidence{}) {
 		ad.Shown = []state.Shown{{Subject: id.Subject, Issued: shown.Issued.UnixMilli()}}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/export"
 	"github.com/writ-dev/writ/authority/internal/datadir"
 	"github.com/writ-dev/writ/authority/internal/keyring"
 	"github.com/writ-dev/writ/authority/internal/peers"
@@ -100,6 +101,8 @@ type Config struct {
 	PublicURL string
 	// ApprovalWebhook gets a link to each request for approval. It may be nil.
 	ApprovalWebhook *webhook.Sender
+	// Exports get the audit records and uses. All nodes have the same ones.
+	Exports []*export.Target
 
 	// Version is the program's version, as Status reports it. Optional.
 	Version string

@@ -44,6 +44,7 @@ type Authority struct {
 	store    *raftstore.Store
 	trail    *audit.Trail
 	uses     *uses.Keeper
+	events   Events
 	watch    Watch
 	keys     *keyring.Keyring
 	checker  *caveats.Checker
@@ -415,6 +416,7 @@ func (a *Authority) start(ctx context.Context) error {
 		return err
 	}
 	a.watch.start(running, a)
+	a.events.start(running, a)
 	a.work.Go(func() { a.approvals.Run(running, a.cfg.ApprovalWebhook, a.cfg.Logger) })
 	a.work.Go(func() { a.fresh.Run(running) })
 	a.work.Go(func() { a.drive(running) })

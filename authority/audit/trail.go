@@ -2,6 +2,8 @@ package audit
 
 import (
 	"errors"
+	"fmt"
+	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -14,6 +16,7 @@ import (
 type Trail struct {
 	dir   string
 	peers Peers
+	ended sync.Mutex // held while the log of an earlier incarnation is open
 
 	mu  sync.Mutex
 	log *Log // guarded by mu; nil until the origin is known
@@ -95,4 +98,40 @@ func (t *Trail) Close() error {
 		return nil
 	}
 	return errors.Join(log.Sync(), log.Close())
+}
+
+// Incarnation returns the number of the log's incarnation.
+func (l *Log) Incarnation() uint64 {
+	n, _ := strconv.ParseUint(originDir(l.origin), 10, 64)
+	return n
+}
+
+// Earliest calls read with the earliest log on this node that is of the incarnation or a later one.
+// current is false for a log that has ended. Such a log is open only during the call.
+func (t *Trail) Earliest(incarnation uint64, read func(log *Log, current bool) error) error {
+	log, err := t.Log()
+	if err != nil {
+		return err
+	}
+	earliest := log.Incarnation()
+	if incarnation < earliest {
+		dirs, err := os.ReadDir(t.dir)
+		if err != nil {
+			return err
+		}
+		for _, dir := range dirs {
+			if n, err := strconv.ParseUint(dir.Name(), 10, 64); err == nil && n >= incarnation {
+				earliest = min(earliest, n)
+			}
+		}
+	}
+	if earliest == log.Incarnation() {
+		return read(log, true)
+	}
+	t.ended.Lock()
+	defer t.ended.Unlock()
+	if log, err = OpenExisting(filepath.Join(t.dir, strconv.FormatUint(earliest, 10))); err != nil {
+		return fmt.Errorf("audit log of incarnation %d: %w", earliest, err)
+	}
+	return errors.Join(read(log, false), log.Close())
 }

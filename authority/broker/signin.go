@@ -177,7 +177,7 @@ func (b *Broker) takeAttempt(w http.ResponseWriter, r *http.Request) (*attempt, 
 // verified is a finished sign-in on its way to the leader.
 type verified struct {
 	Person *trust.Identity
-	Return string
+	Need
 }
 
 // identify asks the provider for the person behind a callback.
@@ -213,7 +213,7 @@ func (b *Broker) identify(w http.ResponseWriter, r *http.Request) (*verified, er
 			Hint: "check your account at the provider, or ask your operator",
 		}
 	}
-	return &verified{person, at.Return}, nil
+	return &verified{person, at.Need}, nil
 }
 
 // callback talks to the provider from this node, so a slow provider holds no place at the leader.
@@ -229,6 +229,11 @@ func (b *Broker) callback(w http.ResponseWriter, r *http.Request) error {
 
 func (b *Broker) openSession(w http.ResponseWriter, r *http.Request, v *verified) error {
 	s, err := b.Authority.Admit(r.Context(), &trust.Request{Kind: trust.Session, Identity: v.Person, Purpose: "browser session", Address: Remote(r)})
+	if errors.Is(err, capability.CodeRevoked) && v.After == 0 {
+		// A signal has ended a sign-in that the provider still remembers.
+		v.After = v.Person.AuthTime + 1
+		return b.toProvider(w, r, v.Issuer, v.Need)
+	}
 	if err != nil {
 		return err
 	}

@@ -23,6 +23,16 @@ var (
 	ErrUnavailable = errors.New("the issuer cannot be asked now")
 )
 
+// These errors wrap ErrInvalid.
+var (
+	ErrKey      = invalid("no key of the issuer signed it")
+	ErrIssuer   = invalid("it names another issuer")
+	ErrAudience = invalid("it is for another audience")
+)
+
+// SecurityEvent is the type of a security event token (RFC 8417). It needs neither sub nor exp.
+const SecurityEvent = "secevent+jwt"
+
 func invalid(why string) error { return fmt.Errorf("%w: %s", ErrInvalid, why) }
 
 const (
@@ -143,7 +153,7 @@ func (v *Verifier) verify(ctx context.Context, issuer Issuer, raw string, want E
 		return nil, err
 	}
 	if payload == nil {
-		return nil, invalid("no key of the issuer signed it")
+		return nil, ErrKey
 	}
 	t := new(Token)
 	if json.Unmarshal(payload, &t.Claims) != nil {
@@ -196,12 +206,12 @@ func (t *Token) check(issuer string, want Expect, now time.Time) error {
 	}
 	switch {
 	case !ours:
-		return invalid("it names another issuer")
-	case t.Subject == "":
+		return ErrIssuer
+	case t.Subject == "" && want.Type != SecurityEvent:
 		return invalid("it has no subject")
 	case want.Audience == "" || !slices.Contains(t.Audience, want.Audience):
-		return invalid("it is for another audience")
-	case !t.Expiry.After(now):
+		return ErrAudience
+	case !t.Expiry.After(now) && (want.Type != SecurityEvent || t.Claims["exp"] != nil):
 		return invalid("it has expired, or has no exp")
 	case want.MaxAge != 0 && now.Sub(t.IssuedAt) > want.MaxAge+Skew:
 		return invalid("it is too old, or has no iat")

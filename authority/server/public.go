@@ -45,6 +45,7 @@ func (s *Server) mount() {
 	approvalpage.Mount(b)
 	console.Mount(b, s.connectConsole)
 	s.measureApprovals()
+	mountEvents(b)
 	oauth.Mount(b, s.mux)
 	b.API("POST /oauth/introspect", s.mux.ServeHTTP)
 	s.broker, s.public = b, newRoom(publicMemory, aQuarter(publicMemory), true)

@@ -31,6 +31,9 @@ type Admission struct {
 	// For the audit record:
 	Role string `cbor:"7,keyasint,omitempty"`
 	Flow string `cbor:"8,keyasint,omitempty"`
+	// For a person, so that a Signal finds the sign-in:
+	Aliases  []Alias `cbor:"9,keyasint,omitempty"`
+	SignedIn int64   `cbor:"10,keyasint,omitempty"` // Unix seconds
 }
 
 // Shown is an exchanged token of another issuer: first the subject's, then the actor's.
@@ -87,6 +90,8 @@ func (a *applier) checkAdmission(h *Header, r *TokenRecord) error {
 	case r.Source != (capability.TokenID{}):
 		if ad := a.admissionOf(r.Source); ad == nil || a.trust.Suspended || a.trust.lacks(ad.Ties) {
 			return errDistrusted
+		} else if ad.signalled(a.w.tx) {
+			return errSignalled
 		}
 		return nil
 	case len(r.Admission) == 0 && h.Actor.Audience != Admitted:
@@ -94,10 +99,12 @@ func (a *applier) checkAdmission(h *Header, r *TokenRecord) error {
 	}
 	ad := r.AsAdmission()
 	switch {
-	case ad == nil || len(ad.Ties) == 0 || len(r.Admission) > 2*MaxIdentity || r.Subject != h.Actor.Name:
+	case ad == nil || len(ad.Ties) == 0 || len(ad.Aliases) > MaxAliases || len(r.Admission) > 2*MaxIdentity || r.Subject != h.Actor.Name:
 		return refuse(api.CodeInvalid, "the admission is malformed")
 	case a.trust.Suspended || a.trust.lacks(ad.Ties):
 		return errDistrusted
+	case ad.signalled(a.w.tx):
+		return errSignalled
 	case slices.ContainsFunc(r.Holders, a.holderRevoked):
 		return refuse(capability.CodeRevoked, "the key was revoked")
 	}
@@ -130,7 +137,9 @@ func (m *memory) checkShown(ad *Admission, used bool) error {
 func (m *Machine) CheckShown(ad *Admission) error {
 	var used bool
 	err := m.view(func(tx *bolt.Tx) error {
-		used = ad.used(tx)
+		if used = ad.used(tx); ad.signalled(tx) {
+			return errSignalled
+		}
 		return nil
 	})
 	if err == nil {
@@ -158,6 +167,7 @@ func (a *applier) admit(r *TokenRecord, detail *auditRecord) {
 	if ad.Once != (Digest{}) {
 		a.w.add(bucketBroker, usedKey(ad.OnceUntil, ad.Once), []byte{1})
 	}
+	a.indexSignIn(r.ID, ad)
 	detail.Role, detail.Flow, detail.Session, detail.Address = ad.Role, ad.Flow, textOf(ad.Session), r.Address
 	if len(ad.Shown) > 1 {
 		detail.Workload = ad.Shown[1].Subject
@@ -179,14 +189,14 @@ func (a *applier) expireUsed(t int64) {
 	}
 }
 
-// distrusted reports whether a token has lost a tie or an agent, and is not revoked yet.
+// distrusted reports whether a token has lost a tie, its sign-in or an agent, and is not revoked yet.
 func (a *applier) distrusted(e *tokenEntry) bool {
 	if _, dead := a.revoked.tokens[e.id]; dead || !e.admitted {
 		return false
 	}
 	r := a.record(e.id)
 	ad := r.AsAdmission()
-	return ad != nil && a.trust.lacks(ad.Ties) ||
+	return ad != nil && (a.trust.lacks(ad.Ties) || ad.signalled(a.w.tx)) ||
 		slices.ContainsFunc(r.Agents, func(name string) bool { return r.ID.Millis() <= a.agents[name].cutoff })
 }
 

@@ -72,6 +72,10 @@ const (
 	// Uses: 130 to 134.
 	KindForgetUses Kind = 130
 
+	// Exports and signals: 145 to 154.
+	KindMoveCursor Kind = 145
+	KindSignal     Kind = 146
+
 	// The policy: 110 to 114.
 	KindPushPolicy Kind = 110
 
@@ -138,6 +142,8 @@ var kinds = [...]kind{
 	KindSetWatch:          remembers((*applier).setWatch),
 	KindFind:              returns((*applier).find),
 	KindResume:            remembers((*applier).resume),
+	KindMoveCursor:        changes((*applier).moveCursor),
+	KindSignal:            returns((*applier).signal),
 	KindSetMember:         returns((*applier).setMember),
 	KindRemoveMember:      returns((*applier).removeMember),
 	KindAddJoinToken:      remembers((*applier).addJoinToken),

@@ -222,6 +222,7 @@ func (a *applier) expireTokens(t int64) (tokens, leases int) {
 		if e.grant {
 			a.w.delete(bucketBroker, rotationKey(id))
 		}
+		a.dropSignIn(id)
 		a.w.delete(bucketTokens, id[:])
 		a.tokens.remove(id)
 		if p := &a.tokens.slots[parent]; parent != 0 && deletable(p) {

@@ -39,7 +39,7 @@ func (h *Header) inWindow() bool {
 // Revokes reports whether a command only revokes. No clock, of a node or of a caller, may delay
 // such a command.
 func Revokes(k Kind) bool {
-	return k == KindRevoke || k == KindReach || k == KindRemoveService || k == KindDisableAgent || k == KindRevokeApproval
+	return k == KindRevoke || k == KindReach || k == KindRemoveService || k == KindDisableAgent || k == KindRevokeApproval || k == KindSignal
 }
 
 // earlier returns the earlier result of the same request, if there is one.

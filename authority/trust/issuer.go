@@ -47,6 +47,8 @@ type Issuer struct {
 	// AgentNames maps the issuer's names in act, may_act and client_id to Agents.
 	AgentNames map[string]string `toml:"agent_names"`
 
+	Signals *Signals `toml:"signals"`
+
 	grantLifetime time.Duration
 }
 
@@ -79,6 +81,11 @@ func (i *Issuer) check(_ *File, name string) (err error) {
 	}
 	if err := i.OIDC().Check(); err != nil {
 		return err
+	}
+	if i.Signals != nil {
+		if err := i.Signals.check(i); err != nil {
+			return fmt.Errorf("signals: %w", err)
+		}
 	}
 	for _, agent := range i.AgentNames {
 		if !slices.Contains(i.Agents, agent) {
@@ -115,12 +122,14 @@ type Identity struct {
 	Workload bool   `json:"workload,omitempty"`
 
 	Person   string   `json:"person,omitempty"` // empty if the issuer's person claim is missing
-	Email    string   `json:"email,omitempty"`  // verified by the issuer; for display, never compared
+	Email    string   `json:"email,omitempty"`  // verified by the issuer; it gives no rights
 	Groups   []string `json:"groups,omitempty"` // each is ISSUER:GROUP
 	ACR      string   `json:"acr,omitempty"`
 	AMR      []string `json:"amr,omitempty"`
 	AuthTime int64    `json:"auth_time,omitempty"` // Unix seconds
 	SID      string   `json:"sid,omitempty"`
+	Sub      string   `json:"sub,omitempty"` // the claim sub, if another claim is the subject
+	Issued   int64    `json:"iat,omitempty"` // Unix seconds; only without AuthTime
 
 	Claims map[string]any `json:"claims,omitempty"` // of a workload
 	Actor  *Identity      `json:"actor,omitempty"`  // the workload that brought this subject's token
@@ -158,8 +167,11 @@ func (i *Issuer) Identify(claims map[string]any) (*Identity, error) {
 	if claims["email_verified"] == true {
 		id.Email = text(claims["email"])
 	}
-	if seconds, err := json.Number(fmt.Sprint(claims["auth_time"])).Float64(); err == nil && seconds > 0 && seconds < 1<<40 {
-		id.AuthTime = int64(seconds)
+	if id.AuthTime = seconds(claims["auth_time"]); id.AuthTime == 0 {
+		id.Issued = seconds(claims["iat"])
+	}
+	if claims["sub"] != sub {
+		id.Sub = text(claims["sub"])
 	}
 	for _, g := range texts(claim(claims, i.GroupsClaim)) {
 		id.Groups = append(id.Groups, i.Name+":"+g)
@@ -206,6 +218,14 @@ func text(value any) string {
 		return ""
 	}
 	return s
+}
+
+// seconds returns a time in Unix seconds, or 0 for any other value.
+func seconds(value any) int64 {
+	if s, err := json.Number(fmt.Sprint(value)).Float64(); err == nil && s > 0 && s < 1<<40 {
+		return int64(s)
+	}
+	return 0
 }
 
 // texts reads a list of strings, or a single one.

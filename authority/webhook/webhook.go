@@ -62,6 +62,12 @@ func New(address, secrets string) (*Sender, error) {
 
 var errSecret = errors.New("webhook: a secret is whsec_ and then 24 to 64 random bytes in base64")
 
+// ErrGone says that the receiver wants no more messages.
+var ErrGone = errors.New("webhook: the receiver answered with status 410")
+
+// SetTransport replaces the way in which the Sender connects. Call it before Send.
+func (s *Sender) SetTransport(t http.RoundTripper) { s.client.Transport = t }
+
 // Format prints a fixed text.
 func (Sender) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, "(webhook redacted)") }
 
@@ -94,6 +100,9 @@ func (s *Sender) Send(ctx context.Context, id string, m *Message) error {
 		return fmt.Errorf("webhook: %w", errors.Unwrap(err)) // err is a *url.Error
 	}
 	_ = resp.Body.Close()
+	if resp.StatusCode == http.StatusGone {
+		return ErrGone
+	}
 	if resp.StatusCode/100 != 2 {
 		return fmt.Errorf("webhook: the receiver answered with status %d", resp.StatusCode)
 	}

@@ -64,6 +64,7 @@ type config struct {
 	ClientSecrets string `toml:"client_secrets"`
 
 	ApprovalWebhook string `toml:"approval_webhook"`
+	Exports         string `toml:"exports"`
 
 	Dischargers []configDischarger `toml:"discharger"`
 
@@ -147,6 +148,7 @@ var settings = []setting{
 	{"public_cert", "`file` with the certificate chain for public_url; read again when it changes", text(func(c *config) *string { return &c.PublicCert })},
 	{"public_key", "`file` with that certificate's private key", text(func(c *config) *string { return &c.PublicKey })},
 	{"approval_webhook", "`file` with the URL that gets a link to each request for approval, and in its next line the secret", text(func(c *config) *string { return &c.ApprovalWebhook })},
+	{"exports", "`file` that names the files, syslog servers and webhooks that get events", text(func(c *config) *string { return &c.Exports })},
 	{"client_secrets", "`directory` with the client secret of each identity provider that demands one", text(func(c *config) *string { return &c.ClientSecrets })},
 	{"metrics_listen", "`HOST:PORT` to move /metrics to, in plain HTTP", text(func(c *config) *string { return &c.MetricsListen })},
 	{"max_connections", "how many connections to the API are open at a time", count(func(c *config) *int { return &c.MaxConnections })},

@@ -149,6 +149,7 @@ func (a *app) dev(cmd *cobra.Command, o *devOptions) error {
 	defer public.Close()
 	c := defaultConfig()
 	c.PublicURL, c.ClientSecrets = "http://"+public.Addr().String(), a.getenv(envOf("client_secrets"))
+	c.Exports = a.getenv(envOf("exports"))
 	c.ApprovalWebhook = a.getenv(envOf("approval_webhook"))
 	c.Node, c.DataDir, c.NodeKey = "dev", filepath.Join(dir, "data"), filepath.Join(dir, "node.key")
 	c.LogLevel, c.laxPolicy = "info", true

@@ -125,6 +125,10 @@ func openMember(ctx context.Context, c *config, log *slog.Logger, form bool, api
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(collectAt)
 	}
+	exports, err := c.exports()
+	if err != nil {
+		return nil, err
+	}
 	hook, err := c.approvalWebhook()
 	if err != nil {
 		return nil, err
@@ -134,8 +138,8 @@ func openMember(ctx context.Context, c *config, log *slog.Logger, form bool, api
 		Dir: c.DataDir, NodeID: c.Node, KeyFile: c.NodeKey, Passphrase: c.passphrase(), Protector: protector(c.NodeKeyTPM),
 		Bootstrap: form, Recovery: c.Recovery, Bound: time.Duration(c.Bound), RotateEvery: time.Duration(c.RotateEvery),
 		Dischargers: dischargers, Hosts: c.Hosts, Version: version().Version, LaxPolicy: c.laxPolicy, PublicURL: c.PublicURL,
-		ApprovalWebhook: hook,
-		KeepUses:        time.Duration(c.KeepUses), MaxUsesBytes: int64(c.MaxUsesMiB) << 20,
+		ApprovalWebhook: hook, Exports: exports,
+		KeepUses: time.Duration(c.KeepUses), MaxUsesBytes: int64(c.MaxUsesMiB) << 20,
 		OnFatal: func(err error) {
 			select {
 			case n.fatal <- err:

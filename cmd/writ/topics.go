@@ -83,6 +83,9 @@ A TOML file; a key that is not known is an error. Beside each key, its default.
                                        each identity provider that demands a client secret
   approval_webhook = ""                file with the URL that gets a link to each request
                                        for approval, and in its next line the secret
+  exports = ""                         TOML file with an [export.NAME] for each receiver of
+                                       events: file = PATH, syslog = HOST:PORT, or webhook =
+                                       URL with secret; optional: uses, ca, cert, key, private
   metrics_listen = ""                  moves /metrics there, in plain HTTP
   max_connections = 4096               open at a time, of the API
   max_feeds = 2048                     feeds among them

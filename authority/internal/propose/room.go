@@ -106,7 +106,7 @@ func (p *Proposer) registryHasShare(o state.Origin) bool {
 func mayUseReserve(h *state.Header) bool {
 	switch h.Kind {
 	case state.KindRevoke, state.KindRevokeApproval, state.KindRemoveService, state.KindRemoveMember, state.KindRemoveCompromised, state.KindRemoveSecret, state.KindRemovePoolMember,
-		state.KindDisableAgent:
+		state.KindDisableAgent, state.KindSignal:
 		return h.Actor.Audience == api.AdminAudience || h.Actor.Name == state.SystemActor
 	case state.KindIssue:
 		return h.Actor.Name == state.SystemActor // a root token for an operator who has none
