@@ -85,7 +85,7 @@ func (a *applier) removeCompromised(h *Header, b *RemoveCompromised) error {
 	next := a.nextEpoch()
 	a.replaceKeys(b.Keys)
 	a.endEpochs(h, nil, b.Reason, next)
-	a.voidSecrets()
+	a.voidSecrets(h)
 	a.events.reset(a.index)
 	return nil
 }

@@ -253,3 +253,17 @@ func TestGoldenRemoveCompromised(t *testing.T) {
 	}
 	golden(t, file, numbered(Header{Kind: KindRemoveCompromised, Stamp: epochStart, Actor: system}, len(bodies)), bodies)
 }
+
+// An operator needs the list of services to add them again.
+func TestServicesStayListedInANewIncarnation(t *testing.T) {
+	r, _ := removedNode(t)
+	r.must(KindJoinService, &JoinService{Name: "files", Hash: Digest{1}, Record: r.record("j", api.AdminAudience, "service:files")})
+	r.stamp += 2000 // the time for joining has passed
+	r.must(KindRemoveCompromised, removal(r, "n2"))
+	for _, want := range []int{1, 0} {
+		r.stamp += MaxAdminTTL.Milliseconds() - 1
+		if r.must(KindExpire, &Expire{T: r.stamp}); len(r.m.Services()) != want {
+			t.Errorf("%d services, want %d", len(r.m.Services()), want)
+		}
+	}
+}

@@ -84,7 +84,7 @@ func (a *applier) revive(h *Header, b *Revive) error {
 	a.audit(h, auditRecord{Action: "revive", Reason: b.Reason, Detail: fmt.Sprintf("incarnation %d after %d, epochs kept: %v", b.Incarnation, old, b.Keep)})
 	a.replaceKeys(b.Keys)
 	a.endEpochs(h, b.Keep, b.Reason, next)
-	a.voidSecrets()
+	a.voidSecrets(h)
 	a.beginMembers(h, b.Member)
 	a.events.reset(a.index)
 	return nil
@@ -204,19 +204,22 @@ func (a *applier) endEpochs(h *Header, keep []uint32, reason string, next uint32
 }
 
 // voidSecrets deletes single-use secrets, because they may have been used.
-func (a *applier) voidSecrets() {
+func (a *applier) voidSecrets(h *Header) {
 	a.w.deletePrefixed(bucketRequests, nil, nil)
 	a.w.deletePrefixed(bucketAttest, []byte{keyChallenge}, nil)
-	a.voidJoins()
+	a.voidJoins(h)
 }
 
 // voidJoins makes all join secrets of services and join tokens of nodes void, used or not.
-func (a *applier) voidJoins() {
+func (a *applier) voidJoins(h *Header) {
 	a.w.deletePrefixed(bucketMembers, []byte{'j'}, nil)
 	clear(a.cluster.joins)
 	for _, name := range sortedKeys(a.services) {
 		s := *a.services[name]
 		// Keep the name, so that the operator sees it. The service can be added again.
+		if s.Joined {
+			s.JoinUntil = h.now() + MaxAdminTTL.Milliseconds() // Expire deletes the record then
+		}
 		s.Joined, s.JoinHash = false, Digest{}
 		a.putService(&s)
 	}

@@ -228,7 +228,7 @@ func (a *applier) revoke(h *Header, b *revocation.Revocation) (*RevokeResult, er
 		a.endEpoch(h, b.Epoch)
 	case revocation.Audience:
 		if a.endGenerations(h, b.Audience); b.Audience == api.AdminAudience {
-			a.voidJoins() // they would become credentials
+			a.voidJoins(h) // they would become credentials
 		}
 	case revocation.Device:
 		a.endDevice(h, b)
