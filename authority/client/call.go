@@ -265,6 +265,13 @@ func (c *Client) newTries(k Call, id string, body []byte) *tries {
 	return &tries{c: c, k: k, id: id, body: body, node: int(c.first.Load()) % nodes, answers: make(chan answered, c.cfg.Attempts)}
 }
 
+// serial reports whether the call waits for each node's answer. A change of the CA must: once it
+// is made, no further attempt gets through to fetch the new fingerprint.
+func (t *tries) serial() bool {
+	return len(t.c.bases) == 1 ||
+		t.k.changes() && (strings.HasPrefix(t.k.Path, "/v1/keys/ca") || strings.HasSuffix(t.k.Path, "/remove-compromised"))
+}
+
 // spare reports whether there is a node that is neither silent nor being asked.
 func (t *tries) spare() bool {
 	return t.silent|1<<t.node != 1<<len(t.c.bases)-1
@@ -283,7 +290,7 @@ func (t *tries) next() {
 // to grow its stack for every call. Only if that node stays silent does another
 // goroutine try the other nodes.
 func (t *tries) run(ctx context.Context, span trace.Span) ([]byte, error) {
-	if len(t.c.bases) == 1 { // there is no other node to try
+	if t.serial() {
 		return t.goOn(ctx, span, t.ask(ctx, t.node))
 	}
 	trying, cancel := context.WithCancel(ctx)
@@ -320,7 +327,7 @@ func (t *tries) ask(ctx context.Context, node int) answered {
 // askNext asks the selected node and waits for the result.
 func (t *tries) askNext(ctx context.Context) answered {
 	node := t.node
-	if len(t.c.bases) == 1 {
+	if t.serial() {
 		return t.ask(ctx, node)
 	}
 	go func() { t.answers <- t.ask(ctx, node) }()
@@ -382,6 +389,9 @@ func (t *tries) goOn(ctx context.Context, span trace.Span, a answered) ([]byte, 
 	}
 	if _, refused := errors.AsType[*api.Error](last); refused {
 		return nil, t.refusal(last, open)
+	}
+	if open != nil && t.k.changes() {
+		last = fmt.Errorf("%w; %w: the change may or may not have been made", last, api.CodeIndeterminate)
 	}
 	return nil, fmt.Errorf("%w (tried %s): %w", ErrUnreachable, strings.Join(c.bases, ", "), last)
 }

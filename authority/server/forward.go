@@ -40,6 +40,10 @@ func (x *exchange) forward() (*authority.Answer, error) {
 	if x.route.local() || x.s.a.Leads() || x.ctx().Value(forwardedKey{}) != nil {
 		return nil, nil
 	}
+	// The removal closes this node's connection to the leader, and the answer cannot be fetched again.
+	if x.route.id == "removeCompromised" && x.r.PathValue("node") == x.s.a.NodeID() {
+		return nil, &api.Error{Code: api.CodeNotLeader, Detail: "a node does not forward its own removal; nothing was done", Hint: "ask another node"}
+	}
 	f := &authority.Forwarded{
 		Method: x.r.Method, URI: x.r.URL.RequestURI(), Host: x.r.Host, Remote: x.r.RemoteAddr,
 		Header: make(map[string][]string), Body: x.body,

@@ -157,6 +157,8 @@ func explainClient(err error) *failure {
 	switch {
 	case errors.Is(err, client.ErrNoToken):
 		return &failure{Code: "no_credential", Message: msg, Hint: "sign in with writ login --role ROLE, set WRIT_TOKEN_FILE, or use --credential-file"}
+	case errors.Is(err, api.CodeIndeterminate):
+		return &failure{Code: string(api.CodeIndeterminate), Message: msg, Hint: problemHints[api.CodeIndeterminate] + "; writ doctor checks the connection"}
 	case errors.Is(err, client.ErrFingerprint):
 		return &failure{Code: "fingerprint", Message: msg, Hint: "compare WRIT_CA_FINGERPRINT with what a node prints when it starts, or writ keys ca show from where it works: writ keys ca rotate and writ keys root --end-others change it"}
 	case errors.Is(err, client.ErrUnreachable):
