@@ -100,11 +100,13 @@ func issuerLimits(c Call, m *minting) ([]string, error) {
 	// The issuer's permission may end earlier for some calls. An exchange has the resource of an issue.
 	for _, when := range only(firstParty(in.Caveats), "when") {
 		if strings.Contains(when, " time-before ") {
-			limits = append(limits, strings.ReplaceAll(when, "when action issue ", "when "+terms.Action+" "))
+			limits = append(limits, issueAsExchange.Replace(when))
 		}
 	}
 	return limits, nil
 }
+
+var issueAsExchange = strings.NewReplacer("when action issue ", "when "+terms.Action+" ", `when action "issue" `, "when "+terms.Action+" ")
 
 // hangOn makes the caller's credential the parent of m, which ends with it. It returns the
 // credential's content, in which each budget names its owner.
@@ -199,7 +201,7 @@ func (a *Authority) prepareExchange(c Call, req *api.GrantExchangeRequest) (*min
 	if req.Audience == api.AdminAudience {
 		err = a.copyToRun(m, in, parent, req)
 	} else {
-		err = copyToToken(m, in, grant, req)
+		err = a.copyToToken(m, in, grant, req)
 	}
 	if err == nil {
 		err = a.addLimits(m, limits)
@@ -249,7 +251,7 @@ func (m *minting) setProgram(p *api.Agent) (err error) {
 
 // copyToToken gives a token the grant's conditions for its audience, the grant's devices, and
 // the conditions of the discharges.
-func copyToToken(m *minting, in *capability.Inspection, grant *state.GrantRecord, req *api.GrantExchangeRequest) error {
+func (a *Authority) copyToToken(m *minting, in *capability.Inspection, grant *state.GrantRecord, req *api.GrantExchangeRequest) error {
 	switch {
 	case !slices.Contains(grant.Audiences, req.Audience):
 		return terms.NotGranted(capability.CodeResourceDenied, req.Audience, grant.Audiences)
@@ -262,6 +264,10 @@ func copyToToken(m *minting, in *capability.Inspection, grant *state.GrantRecord
 		if audience, inner, ok := terms.Cut(c); ok && audience == req.Audience {
 			conditions = append(conditions, inner)
 		}
+	}
+	// The top grant counts, because a run grant can be newer than the revocation too.
+	if err := a.checkDevices(conditions, a.machine.Origin(in.Identifier.ID).Grant); err != nil {
+		return err
 	}
 	discharged := except(ofDischarges(in), "branch", "bound", "declare")
 	if commonHolder(discharged, []string{holder}) != nil {

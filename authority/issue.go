@@ -555,11 +555,8 @@ func (a *Authority) prepareDerive(ctx context.Context, c Call, req *api.DeriveRe
 	if ends <= a.now() {
 		return nil, &api.Error{Code: capability.CodeExpired, Detail: "the token presented has expired"}
 	}
-	// The new token would be newer than the cut-off of a device that was revoked and forgotten.
-	for _, c := range only(conditions, "device") {
-		if d, err := capability.ParseDeviceID(strings.TrimPrefix(c, "device ")); err == nil && a.machine.Revocations().Device(d, id.ID) {
-			return nil, &api.Error{Code: capability.CodeRevoked, Detail: "the device of the token presented was revoked"}
-		}
+	if err := a.checkDevices(conditions, id.ID); err != nil {
+		return nil, err
 	}
 	m.notPast = ends
 	limits, err := a.inheritAdmission(m, parent, "")
@@ -570,6 +567,17 @@ func (a *Authority) prepareDerive(ctx context.Context, c Call, req *api.DeriveRe
 		return nil, err
 	}
 	return m, a.addLimits(m, limits)
+}
+
+// checkDevices refuses to copy the condition of a device that is revoked for the token from. The
+// new token would be newer than the cut-off of a device that was revoked and forgotten.
+func (a *Authority) checkDevices(conditions []string, from capability.TokenID) error {
+	for _, c := range only(conditions, "device") {
+		if d, err := capability.ParseDeviceID(strings.TrimPrefix(c, "device ")); err == nil && a.machine.Revocations().Device(d, from) {
+			return &api.Error{Code: capability.CodeRevoked, Detail: "the device of the token presented was revoked"}
+		}
+	}
+	return nil
 }
 
 // registered returns the record of a token. The token's verified chain must include the

@@ -175,12 +175,12 @@ func TestGrantKeepsTheIssuersConditionalEnd(t *testing.T) {
 	r := start(t, server.Limits{})
 	_, holder := newHolder(t)
 	end := "when resource audiences/prod/tokens time-before " + time.Now().Add(time.Hour).UTC().Format(time.RFC3339)
-	issuer := r.Client(attenuated(r.RootToken, "when action issue "+end))
+	issuer := r.Client(attenuated(r.RootToken, `when action issue when action "issue" `+end))
 	defer issuer.Close()
 	grant := sure(client.Do[api.TokenResponse](t.Context(), issuer, client.Call{Method: "POST", Path: "/v1/grants", Body: api.GrantRequest{
 		Audiences: []string{"prod", "test"}, Subject: "agent", Owner: "o", Purpose: "p", Holder: strings.TrimPrefix(holder, "holder "),
 	}}))
-	if !bytes.Contains(sure(capability.Parse(grant.Token)).Bytes(), []byte("when action exchange "+end)) {
+	if !bytes.Contains(sure(capability.Parse(grant.Token)).Bytes(), []byte("when action exchange when action exchange "+end)) {
 		t.Errorf("an hour's permission gives tokens until %v", grant.NotAfter)
 	}
 }
