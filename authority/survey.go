@@ -1,6 +1,7 @@
 package authority
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/writ-dev/writ/authority/api"
@@ -18,17 +19,18 @@ func (a *Authority) TokenTree(q state.TreeQuery) (*api.TokenTree, error) {
 	}
 	for _, l := range lines {
 		r, err := a.machine.Token(l.Newest)
-		if err != nil {
+		top, topErr := a.machine.Top(l.Newest)
+		if err := cmp.Or(err, topErr); err != nil {
 			return nil, serviceError(err)
 		}
-		if r == nil {
+		if r == nil || top == nil {
 			continue // it has just been added or deleted
 		}
 		info, err := a.tokenInfo(r)
 		if err != nil {
 			return nil, serviceError(err)
 		}
-		tree.Lines = append(tree.Lines, api.TokenLine{Depth: l.Depth, Count: l.Count, Newest: *info, More: l.More})
+		tree.Lines = append(tree.Lines, api.TokenLine{Depth: l.Depth, Count: l.Count, Newest: *info, AllowedBy: top.IssuedBy, More: l.More})
 	}
 	return tree, nil
 }

@@ -11,10 +11,11 @@ type TokenTree struct {
 // TokenLine stands for the tokens of one agent, or for tokens with the same parent, audience and
 // caveats. Their keys, ends and branch labels may differ.
 type TokenLine struct {
-	Depth  int       `json:"depth"` // 0: the top level
-	Count  int       `json:"count"`
-	Newest TokenInfo `json:"newest"`
-	More   bool      `json:"more,omitempty"` // some children are not listed: ask with parent
+	Depth     int       `json:"depth"` // 0: the top level
+	Count     int       `json:"count"`
+	Newest    TokenInfo `json:"newest"`
+	AllowedBy string    `json:"allowed_by"`     // the person, workload or operator that asked for the highest token above Newest
+	More      bool      `json:"more,omitempty"` // some children are not listed: ask with parent
 }
 
 // Impact counts the live entries of the registry that a revocation would end, with those derived

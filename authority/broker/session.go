@@ -97,6 +97,24 @@ func (b *Broker) session(r *http.Request) (*Session, error) {
 	if err != nil {
 		return nil, unavailable("the node cannot reach the rest of its cluster", err)
 	}
+	return b.complete(s)
+}
+
+// KnownSession returns the browser's session if it is live as far as this node knows, or nil. It
+// does not wait for a quorum, so the caller must bound the age of the node's state.
+func (b *Broker) KnownSession(r *http.Request) *Session {
+	s := new(Session)
+	if b.OpenCookie(r, sessionCookie, &s.ID) != nil {
+		return nil
+	}
+	if s, _ = b.complete(s); s == nil || b.provider(s.Person.Issuer) == nil {
+		return nil
+	}
+	return s
+}
+
+// complete fills in a session from its id. It returns nil if the session has ended.
+func (b *Broker) complete(s *Session) (_ *Session, err error) {
 	if s.Person, err = b.Authority.Identity(s.ID); err == nil {
 		s.Call, err = b.Authority.AsHolder(s.ID)
 	}

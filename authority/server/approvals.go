@@ -29,7 +29,8 @@ func approvalRoutes() []*route {
 			params:   []param{id, {name: "wait", doc: "seconds to wait while it is pending; at most 30", number: true}},
 			endpoint: endpoint{response: reflect.TypeFor[api.ApprovalStatus]()}, stream: awaitApproval},
 		{method: get, pattern: "/v1/approvals", id: "listApprovals", summary: "List requests for approval, oldest first",
-			needs: "read approvals", note: orApprover, params: []param{{name: "all", doc: "true: not only pending ones"}, paramCursor},
+			needs: "read approvals", note: orApprover, params: []param{{name: "all", doc: "true: not only pending ones"},
+				{name: "at_once", doc: "true: a follower does not catch up first"}, paramCursor},
 			endpoint: forApprovers(listApprovals)},
 		{method: get, pattern: "/v1/approvals/{id}", id: "getApproval", summary: "Show a request for approval",
 			needs: "read approvals", note: orApprover, params: []param{id}, endpoint: forApprovers(getApproval)},
@@ -76,7 +77,9 @@ func forApprovers[Resp any](serve func(*exchange, *approvals.Caller) (*Resp, err
 		if err != nil {
 			return nil, err
 		}
-		x.s.a.CatchUp(x.ctx()) // a link can be faster than the log
+		if x.query.Get("at_once") != "true" {
+			x.s.a.CatchUp(x.ctx()) // a link can be faster than the log
+		}
 		return some(serve(x, c))
 	}}
 }

@@ -262,19 +262,22 @@ func (s *survey) selector(q *TreeQuery) func(*memory, *tokenEntry) uint64 {
 func (m *Machine) Tree(q TreeQuery, now int64) (lines []Line, total int, next capability.TokenID) {
 	s, t, none := m.newSurvey(now), tally{lines: make(map[uint64]*Line)}, capability.TokenID{}
 	keyOf := s.selector(&q)
+	var keys [][]uint64 // of the top level, for each step: reading them again is much faster than the index
+	step := make([]uint64, 0, surveyStep)
 	s.steps(func(mem *memory, slots []tokenEntry) {
 		for i := range slots {
 			e := &slots[i]
 			if key := keyOf(mem, e); key != 0 && s.live(mem, e) {
-				if total++; newer(e.id, t.floor) && (q.Before == none || newer(q.Before, e.id)) {
+				if step = append(step, key); newer(e.id, t.floor) && (q.Before == none || newer(q.Before, e.id)) {
 					t.add(key, e.id)
 				}
 			}
 		}
+		total, keys, step = total+len(step), append(keys, slices.Clone(step)), step[:0]
 	})
 	top := t.trim()
-	if (t.floor != none || q.Before != none) && q.Like == none {
-		s.recount(&t, keyOf)
+	if t.floor != none || q.Before != none {
+		t.recount(keys)
 	}
 	if len(top) > levelLines {
 		top, next = top[:levelLines], top[levelLines-1].Newest
@@ -289,20 +292,21 @@ func (m *Machine) Tree(q TreeQuery, now int64) (lines []Line, total int, next ca
 }
 
 // recount makes the counts of a tally exact.
-func (s *survey) recount(t *tally, keyOf func(*memory, *tokenEntry) uint64) {
+func (t *tally) recount(keys [][]uint64) {
 	var wanted [1 << 12]bool
 	for key, l := range t.lines {
 		l.Count, wanted[key>>32%uint64(len(wanted))] = 0, true
 	}
-	s.steps(func(mem *memory, slots []tokenEntry) {
-		for i := range slots {
-			if key := keyOf(mem, &slots[i]); wanted[key>>32%uint64(len(wanted))] {
-				if l := t.lines[key]; l != nil && s.live(mem, &slots[i]) {
-					l.Count++
-				}
+	for _, step := range keys {
+		for _, key := range step {
+			if !wanted[key>>32%uint64(len(wanted))] {
+				continue
+			}
+			if l := t.lines[key]; l != nil {
+				l.Count++
 			}
 		}
-	})
+	}
 }
 
 // appendChildren appends the lines below the last line, or sets its More.
@@ -329,6 +333,16 @@ func (s *survey) appendChildren(lines []Line, visits *int) []Line {
 		lines = s.appendChildren(append(lines, *l), visits)
 	}
 	return lines
+}
+
+// Top returns the record of the highest token above a token, or its own, or nil.
+func (m *Machine) Top(id capability.TokenID) (*TokenRecord, error) {
+	m.read(func(mem *memory) {
+		for e := mem.tokens.find(id); e != nil && e.used; e = &mem.tokens.slots[e.parent] {
+			id = e.id
+		}
+	})
+	return m.Token(id)
 }
 
 // target returns a function that selects the tokens which a revocation names, or else those of an

@@ -78,12 +78,13 @@ func Fill(t testing.TB, a *authority.Authority, root *operator.Client, name, tex
 			r.Action, r.Resource, r.Arguments, r.Count = r.Action+name, r.Resource+text, text, max(1, r.Count)
 			r.Client = netip.MustParseAddr("198.51.100.7").As16()
 		}
+		b.Start -= int64(rows[len(rows)-1].Offset)
 		Must(0, a.Uses().Report(ctx, "gateway-1", audience, b))
 	}
 	denied := string(capability.CodeResourceDenied)
 	var probes []report.Row
 	for _, place := range []string{"hr", "legal", "admin", "keys", "board", "sales", "backup", "payroll"} {
-		probes = append(probes, report.Row{Token: crawler.ID, Holder: true, Proven: true, Action: "read", Resource: place + "/index", Code: denied})
+		probes = append(probes, report.Row{Token: crawler.ID, Holder: true, Proven: true, Action: "read", Resource: place + "/index", Code: denied, Offset: uint32(700 * len(probes))})
 	}
 	send("wiki", probes...)
 	Must(0, wait.Until(ctx, time.Millisecond, func() bool { return len(a.Watch().Findings(api.FindingQuery{}).Findings) > 0 }))

@@ -48,7 +48,7 @@ func (v *visit) overview() error {
 		}
 		workers[i] = w
 	}
-	approvals := get[api.ApprovalList](v, "/v1/approvals", "cursor", v.r.Form.Get("approvals"))
+	approvals := get[api.ApprovalList](v, "/v1/approvals", "at_once", "true", "cursor", v.r.Form.Get("approvals"))
 	d := data{
 		"Tree": tree, "Workers": workers, "Calls": calls, "Approvals": approvals, "MoreApprovals": v.next("approvals", approvals.Got.Next),
 		"Alerts": v.openAlerts("", ""), "Refusals": v.refusals(),

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/net/html"
 
@@ -18,6 +19,7 @@ import (
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/revocation"
 	"github.com/writ-dev/writ/internal/consoletest"
+	"github.com/writ-dev/writ/internal/wait"
 )
 
 func must[T any](v T, err error) T { return consoletest.Must(v, err) }
@@ -213,6 +215,19 @@ func TestOverAFailover(t *testing.T) {
 	expect(t, b.Post("/console/revoke", stop("subject", "bot")), 200)
 	expect(t, b.Get("/console/agent?subject=bot"), 200, "No live token", "did not answer")
 	expect(t, b.Get("/console/cluster"), 200, "needs attention", "does not answer")
+}
+
+// TestStaleNodeShowsNothing: a node that is cut off would not hear of a session's revocation.
+func TestStaleNodeShowsNothing(t *testing.T) {
+	const bound = 2 * time.Second
+	e := brokertest.StartCluster(t, consoletest.Trust, authoritytest.Options{Bound: bound})
+	e.Cluster.Mint(t, "files", "hidden-bot")
+	follower := must(e.Cluster.Followers(t.Context()))[0]
+	e.Use(follower.Server)
+	b := signIn(t, e, "viewer")
+	e.Cluster.Isolate(follower.Authority.NodeID())
+	must(0, wait.Until(t.Context(), time.Millisecond, func() bool { return follower.Authority.Age() > bound }))
+	expect(t, b.Get("/console"), 200, "stale_revocations", "!hidden-bot", "!No agent", "!Nothing waits")
 }
 
 func TestAuditSearchHasNoGaps(t *testing.T) {

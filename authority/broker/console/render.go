@@ -130,6 +130,9 @@ func kindOf(t api.TokenInfo) string {
 
 // describe puts a caveat of the registry into words.
 func describe(condition string) string {
+	if condition == "third-party writ:approval" {
+		return "subject to an approval"
+	}
 	if location, ok := strings.CutPrefix(condition, "third-party "); ok {
 		return "only with a discharge from " + location
 	}

@@ -54,10 +54,14 @@ func (v *visit) preview() error {
 		return err
 	}
 	d := data{"Target": t, "Impact": get[api.Impact](v, "/v1/revocations/preview", "token", t.Token, t.Kind, t.Name)}
+	noun := t.Kind
 	if t.Kind == "token" || t.Kind == "branch" {
-		d["Token"] = get[*api.TokenInfo](v, "/v1/tokens/"+t.revoke.Token.String()).Got
+		info := get[*api.TokenInfo](v, "/v1/tokens/"+t.revoke.Token.String()).Got
+		if d["Token"] = info; info != nil && t.Kind == "token" {
+			noun = kindOf(*info)
+		}
 	}
-	return v.render(view{Page: "preview", Title: "Stop this " + t.Kind + "?", Data: d})
+	return v.render(view{Page: "preview", Title: "Stop this " + noun + "?", Data: d})
 }
 
 func (v *visit) revoke() error {

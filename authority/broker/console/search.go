@@ -103,13 +103,14 @@ func (v *visit) search() error {
 		records.addRecords(v, text, append(v.fields("before"), "within", deepSearch)...)
 		d["Lists"] = []*timeline{records}
 	default:
-		next := calls.addCalls(v.lastHour("text", text, "limit", pageRows))
-		calls.Name, calls.MoreCalls = "Calls of the last hour", link("/search", "in", "calls", "q", text, "cursor", next)
+		found := make(chan *part[api.UseList], 1)
+		go func() { found <- v.lastHour("text", text, "limit", pageRows) }()
 		records.addRecords(v, text)
 		_, err := capability.ParseDeviceID(text)
 		d["Lists"], d["Device"] = []*timeline{calls, records}, err == nil
 		d["Subject"] = capability.ValidName(text, capability.MaxSubject) && v.tree("subject", text).Got.Tokens > 0
 		d["Agent"] = v.registered(text) != nil
+		calls.Name, calls.MoreCalls = "Calls of the last hour", link("/search", "in", "calls", "q", text, "cursor", calls.addCalls(<-found))
 	}
 	return v.render(view{Page: "search", Title: "Search", Data: d})
 }

@@ -58,23 +58,31 @@ func Mount(b *broker.Broker, connect Connect) {
 
 // enter returns nil if the person must first sign in, or choose a role.
 func (s site) enter(w http.ResponseWriter, r *http.Request) (*visit, error) {
+	// A quorum read can take 125 ms. Reading needs none: the API refuses when the node is stale.
+	if v := s.operate(w, r, s.KnownSession(r)); v != nil && r.Method == http.MethodGet {
+		return v, nil
+	}
 	back := r.URL.RequestURI() // after a POST, this shows the form again
 	session, err := s.Require(w, r, broker.Need{Return: back})
-	if session == nil {
-		return nil, err
+	v := s.operate(w, r, session)
+	if session != nil && v == nil {
+		http.Redirect(w, r, link("/role", "back", back), http.StatusSeeOther)
 	}
+	return v, err
+}
+
+// operate returns nil unless the browser has a live credential from this session.
+func (s site) operate(w http.ResponseWriter, r *http.Request, session *broker.Session) *visit {
 	var o operator
-	if s.OpenCookie(r, roleCookie, &o) == nil && o.Session == session.ID {
-		if c, err := s.Authority.AsHolder(o.Credential); err == nil {
-			key, err := o.key()
-			if err != nil {
-				return nil, err
-			}
-			return &visit{w, r, s.connect(r, c.Credential.Text(), key), s.Authority.Now(), session.Name(), o.Role}, nil
-		}
+	if session == nil || s.OpenCookie(r, roleCookie, &o) != nil || o.Session != session.ID {
+		return nil
 	}
-	http.Redirect(w, r, link("/role", "back", back), http.StatusSeeOther)
-	return nil, nil
+	c, ended := s.Authority.AsHolder(o.Credential)
+	key, err := o.key()
+	if ended != nil || err != nil {
+		return nil
+	}
+	return &visit{w, r, s.connect(r, c.Credential.Text(), key), s.Authority.Now(), session.Name(), o.Role}
 }
 
 var rolesPage = page.New(`<p>The console shows and does only what the role allows.</p>
