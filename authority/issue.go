@@ -60,7 +60,7 @@ func (a *Authority) random(b []byte) error {
 // mint mints the token and completes its record.
 func (a *Authority) mint(m *minting, at propose.Time) (*state.TokenRecord, []string, error) {
 	r := m.record
-	if err := a.boundGood(m); err != nil {
+	if err := a.checkBindings(m); err != nil {
 		return nil, nil, err
 	}
 	for _, d := range m.devices {
@@ -103,9 +103,9 @@ func (a *Authority) mint(m *minting, at propose.Time) (*state.TokenRecord, []str
 	return &r, words(all), nil
 }
 
-// boundGood refuses to mint for a revoked device or holder key. A revocation ends when the
+// checkBindings refuses to mint for a revoked device or holder key. A revocation ends when the
 // tokens minted before it have ended, so a token minted after it could outlive it.
-func (a *Authority) boundGood(m *minting) error {
+func (a *Authority) checkBindings(m *minting) error {
 	for _, id := range m.devices {
 		d, err := a.machine.Device(id)
 		if err != nil {
@@ -302,7 +302,7 @@ func (a *Authority) narrowedBy(c Call, m *minting) ([]string, error) {
 		return nil, nil
 	}
 	if c.Credential == nil {
-		return nil, &api.Error{Code: capability.CodeActionDenied, Detail: "only the root token, or a credential shown whole, issues credentials"}
+		return nil, &api.Error{Code: capability.CodeActionDenied, Detail: "issuing a credential needs the caller's own credential, whose caveats it inherits"}
 	}
 	in, err := c.Credential.Inspect()
 	if err != nil || in.Identifier.ID != c.Token {

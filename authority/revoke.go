@@ -34,12 +34,12 @@ func (a *Authority) Revoke(ctx context.Context, c Call, req *revocation.Revocati
 	return resp, nil
 }
 
-// RevocationReaches reports whether a revocation would end credentials of the audience writ. It
+// CheckRevocation reports whether a revocation would end credentials of the audience writ. It
 // refuses a revocation that matches no token, because a mistyped name would seem revoked. It
 // also refuses an epoch that does not exist. A repeated request may name something that has gone
 // since. It is still checked for credentials, because the state executes it again when the
 // request id has expired.
-func (a *Authority) RevocationReaches(c Call, req *revocation.Revocation) (credentials bool, err error) {
+func (a *Authority) CheckRevocation(c Call, req *revocation.Revocation) (credentials bool, err error) {
 	made, err := a.machine.Remembers(c.Name, c.Request, c.Body)
 	if err != nil {
 		return false, err
@@ -54,7 +54,7 @@ func (a *Authority) RevocationReaches(c Call, req *revocation.Revocation) (crede
 			Code: api.CodeOverloaded, Detail: "this caller has made too many revocations of this kind; nothing was done", Hint: "revoke the tokens by id, or use the root token",
 		}
 	}
-	known, credentials, err := a.machine.Reaches(req)
+	known, credentials, err := a.machine.Matches(req)
 	if err != nil {
 		return false, serviceError(err)
 	}

@@ -520,7 +520,7 @@ func TestLineageOfEndedCredential(t *testing.T) {
 		t.Errorf("a credential without a record: %v", err)
 	}
 	ended := &revocation.Revocation{Kind: revocation.Token, Token: lineage[4].Token, Reason: "found in an old backup"}
-	if credentials, err := a.RevocationReaches(system(), ended); !credentials || err != nil {
+	if credentials, err := a.CheckRevocation(system(), ended); !credentials || err != nil {
 		t.Errorf("%v, %v", credentials, err)
 	}
 	if _, err := a.Revoke(t.Context(), system(), ended); err != nil {

@@ -170,7 +170,7 @@ func asSegment(name string) string {
 const endsCredentials = "revoke-credentials credentials"
 
 func revoke(x *exchange, r *revocation.Revocation) (*api.RevokeResponse, error) {
-	credentials, err := x.s.a.RevocationReaches(x.call, r)
+	credentials, err := x.s.a.CheckRevocation(x.call, r)
 	if err == nil && credentials {
 		err = x.also()
 	}

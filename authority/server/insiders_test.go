@@ -196,7 +196,7 @@ func TestRevokedBranchesAndSubjectsAreBounded(t *testing.T) {
 		var err error
 		n := 0
 		for ; err == nil && n < 11_000; n++ {
-			_, err = r.Authority.RevocationReaches(desk, &what)
+			_, err = r.Authority.CheckRevocation(desk, &what)
 		}
 		if n <= 10_000 || !errors.Is(err, api.CodeOverloaded) {
 			t.Errorf("%s: %v after %d", what.Kind, err, n)

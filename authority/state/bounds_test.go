@@ -67,12 +67,12 @@ func TestJoinSecretsAreRevoked(t *testing.T) {
 		t.Fatalf("the credential cannot be revoked by its id: %v", err)
 	}
 	revoke := &revocation.Revocation{Kind: revocation.Subject, Subject: "brief", Reason: "left", Expires: r.stamp + 3_600_000}
-	if known, credentials, err := r.m.Reaches(revoke); err != nil || !known || !credentials {
+	if known, credentials, err := r.m.Matches(revoke); err != nil || !known || !credentials {
 		t.Errorf("known: %v, credentials: %v, %v", known, credentials, err)
 	}
 	r.must(KindRevoke, revoke)
 	r.must(KindExpire, &Expire{T: r.stamp})
-	if known, _, err := r.m.Reaches(revoke); err != nil || known {
+	if known, _, err := r.m.Matches(revoke); err != nil || known {
 		t.Errorf("a join token is left: %v", err)
 	}
 }

@@ -147,7 +147,7 @@ checked and counted. Nothing is restored.`,
 		Example: `  writ cluster backup save --out writ.backup
   writ cluster backup inspect writ.backup`,
 		Args: exactArguments("FILE"),
-		RunE: func(cmd *cobra.Command, args []string) error { return a.inspectSnapshot(cmd, &o, open, args[0]) },
+		RunE: func(cmd *cobra.Command, args []string) error { return a.inspectBackup(cmd, &o, open, args[0]) },
 	}
 	o.add(cmd)
 	cmd.Flags().BoolVar(&open, "open", false, "open it with the node's key file")
@@ -170,7 +170,7 @@ func openBackupFile(path string) (*backup.File, *os.File, int64, error) {
 	return nil, nil, 0, errors.Join(err, f.Close())
 }
 
-func (a *app) inspectSnapshot(cmd *cobra.Command, o *opening, open bool, path string) error {
+func (a *app) inspectBackup(cmd *cobra.Command, o *opening, open bool, path string) error {
 	c, err := o.load(a, cmd)
 	if err != nil {
 		return err
