@@ -134,7 +134,7 @@ func TestEvents(t *testing.T) {
 	check(json.Unmarshal([]byte(run(t, "", "curl", "-sS", "--fail-with-body", a.env["WRIT_LOGIN_URL"]+"/oauth/token", "-d",
 		"grant_type=urn:ietf:params:oauth:grant-type:token-exchange&subject_token_type=urn:ietf:params:oauth:token-type:jwt&audience=corp&subject_token="+signed[1])), &token))
 	call := func() string {
-		w, r := httptest.NewRecorder(), httptest.NewRequest("GET", "https://files.example/a", nil)
+		w, r := httptest.NewRecorder(), httptest.NewRequest("GET", "/a", nil)
 		r.Header.Set("Authorization", fmt.Sprint("Bearer ", token["access_token"]))
 		service.ServeHTTP(w, r)
 		return w.Body.String()
