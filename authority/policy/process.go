@@ -94,8 +94,9 @@ func (p *Process) Load() error {
 	}
 	cmd := exec.Command(path, "--protocol=1")
 	// The node's environment may have secrets. In a build with cgo, each of glibc's arenas would
-	// count against the limit on memory.
-	cmd.Env = []string{"GOMAXPROCS=2", "GOTRACEBACK=none", "MALLOC_ARENA_MAX=1", "TZ=UTC"}
+	// count against the limit on memory. A second processor makes each decision wake more threads,
+	// which costs half as much again.
+	cmd.Env = []string{"GOMAXPROCS=1", "GOTRACEBACK=none", "MALLOC_ARENA_MAX=1", "TZ=UTC"}
 	p.stderr = nil
 	cmd.Stderr = &p.stderr
 	if p.stdin, err = cmd.StdinPipe(); err != nil {
