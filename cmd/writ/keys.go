@@ -150,6 +150,7 @@ func (a *app) keysRoot(cmd *cobra.Command, flags *configFlags, out string, endOt
 	}
 	if endOthers {
 		a.say(cmd, "every other credential has ended, and every key was replaced: add the services again, and set the recovery recipient")
+		a.say(cmd, "the policy and the agents stay, and the trust file is suspended: check writ policy show, writ agent list and writ trust show, then push the file")
 		a.say(cmd, "clients pin the new CA:")
 		answer.CAFingerprint = hex.EncodeToString(root.CAFingerprint[:])
 		if answer.Token != "" { // standard output is for the token
