@@ -47,8 +47,11 @@ func (r *TokenRecord) SetAdmission(ad *Admission) { r.Admission = encoded(ad) }
 
 // AsAdmission returns the record's own admission, or nil.
 func (r *TokenRecord) AsAdmission() *Admission {
+	if len(r.Admission) == 0 {
+		return nil
+	}
 	ad := new(Admission)
-	if len(r.Admission) == 0 || decode(r.Admission, ad) != nil {
+	if decode(r.Admission, ad) != nil {
 		return nil
 	}
 	return ad
@@ -189,7 +192,15 @@ func (a *applier) expireUsed(t int64) {
 	}
 }
 
-// distrusted reports whether a token has lost a tie, its sign-in or an agent, and is not revoked yet.
+// actorHash shortens the hash of a subject. It is never 0. A collision only costs a pass.
+func actorHash(subject name16) uint32 { return binary.BigEndian.Uint32(subject[:]) | 1 }
+
+// involves reports whether a subject is the token's own, or may be its actor.
+func (e *tokenEntry) involves(subject name16) bool {
+	return e.subject == subject || e.actor == actorHash(subject)
+}
+
+// distrusted reports whether a token has lost its actor, a tie, its sign-in or an agent, and is not revoked yet.
 func (a *applier) distrusted(e *tokenEntry) bool {
 	if _, dead := a.revoked.tokens[e.id]; dead || !e.admitted {
 		return false
@@ -197,6 +208,7 @@ func (a *applier) distrusted(e *tokenEntry) bool {
 	r := a.record(e.id)
 	ad := r.AsAdmission()
 	return ad != nil && (a.trust.lacks(ad.Ties) || ad.signalled(a.w.tx)) ||
+		e.actor != 0 && r.ID.Millis() <= a.revoked.subjects[nameHash(ad.Shown[1].Subject)].until ||
 		slices.ContainsFunc(r.Agents, func(name string) bool { return r.ID.Millis() <= a.agents[name].cutoff })
 }
 

@@ -40,6 +40,7 @@ type tokenEntry struct {
 	parent, child, next, prev uint32
 	issuer                    uint32 // position in tokenIndex.issuers
 	exchanged                 uint32 // tokens and run grants below a grant: see countExchange
+	actor                     uint32 // actorHash of the workload that brought the subject's token; 0: none
 	budgets                   uint16
 	admitted, session         bool // see TokenRecord.Admitted and IsSession
 	holders, used, grant      bool
@@ -135,6 +136,9 @@ func (t *tokenIndex) add(r *TokenRecord) {
 		holders: len(r.Holders) > 0, used: true, grant: len(r.Grant) > 0, issuer: t.issued(issuer),
 		admitted: r.Admitted() != capability.TokenID{}, session: r.IsSession(),
 		parentHolders: r.Parent != nil && len(r.Parent.Holders) > 0, traits: traitsOf(r),
+	}
+	if ad := r.AsAdmission(); ad != nil && len(ad.Shown) > 1 {
+		e.actor = actorHash(nameHash(ad.Shown[1].Subject))
 	}
 	if e.admitted {
 		t.admitted[e.subject]++

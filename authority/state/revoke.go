@@ -332,7 +332,7 @@ func (m *Machine) Matches(r *revocation.Revocation) (known, credentials bool, er
 		})
 		return known, credentials, nil
 	case revocation.Subject:
-		match = func(e *tokenEntry) bool { return e.subject == subject }
+		match = func(e *tokenEntry) bool { return e.involves(subject) }
 	case revocation.Audience:
 		match = func(e *tokenEntry) bool { return e.audience == audience }
 	case revocation.Holder, revocation.Device:
@@ -466,6 +466,11 @@ func (a *applier) derivedFrom(rec *RevocationRecord) (roots []capability.TokenID
 		return []capability.TokenID{rec.Token}, true
 	case revocation.Subject:
 		name := nameHash(rec.Subject)
+		for i := range a.tokens.slots {
+			if e := &a.tokens.slots[i]; e.used && e.actor == actorHash(name) {
+				return nil, false // it acts in tokens of other subjects: see distrusted
+			}
+		}
 		selected = func(e *tokenEntry) bool { return e.subject == name && issuedBefore(e) }
 	case revocation.Audience:
 		name := nameHash(rec.Audience)

@@ -355,7 +355,7 @@ func (m *Machine) target(r *revocation.Revocation, agent string) (func(*tokenEnt
 		return m.branchTarget(r)
 	case revocation.Subject:
 		subject := nameHash(r.Subject)
-		return func(e *tokenEntry) bool { return e.subject == subject }, nil
+		return func(e *tokenEntry) bool { return e.involves(subject) }, nil
 	case revocation.Device:
 		device := trait(r.Device)
 		return func(e *tokenEntry) bool { return e.binding == device }, nil
