@@ -17,9 +17,10 @@ import (
 
 // Resource gives a URL to a service, so that OAuth clients can ask for it (RFC 8707).
 type Resource struct {
-	URL      string `toml:"url"`      // after Parse, as ResourceURL returns it
-	Audience string `toml:"audience"` // default: the table's name
-	Service  string `toml:"service"`  // the guard's name for itself; default: the table's name
+	URL      string   `toml:"url"`      // after Parse, as ResourceURL returns it
+	Audience string   `toml:"audience"` // default: the table's name
+	Service  string   `toml:"service"`  // the guard's name for itself; default: the table's name
+	Next     []string `toml:"next"`     // further services, which the server calls for its client
 }
 
 func (r *Resource) check(f *File, name string) error {
@@ -30,11 +31,18 @@ func (r *Resource) check(f *File, name string) error {
 	switch {
 	case r.URL == "":
 		return errors.New("url is written like https://tools.corp.example/mcp, without query and fragment")
+	case slices.ContainsFunc(r.Next, func(s string) bool { return !caveats.ValidName(s) }) || caveats.Validate(r.Condition()) != nil:
+		return errors.New("next lists a few names of services")
 	case f.resources[r.URL] != nil:
 		return errors.New("another resource has the same url")
 	}
 	f.resources[r.URL] = r
 	return nil
+}
+
+// Condition returns the condition that limits a token to the resource.
+func (r *Resource) Condition() string {
+	return "service " + strings.Join(union([]string{r.Service}, r.Next...), " ")
 }
 
 // ResourceAt returns the resource with this URL, or nil.

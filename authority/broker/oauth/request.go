@@ -110,7 +110,7 @@ func (s *server) target(form url.Values) (t target, err error) {
 		if t.Audience != "" && t.Audience != r.Audience {
 			return t, refuse("invalid_target", "the resource has another audience")
 		}
-		t = target{r.URL, r.Audience, append(t.Conditions, "service "+r.Service)}
+		t = target{r.URL, r.Audience, append(t.Conditions, r.Condition())}
 	}
 	if _, err := terms.Resource([]string{t.Audience}); err != nil || len(form["audience"]) > 1 {
 		return t, refuse("invalid_target", "want one resource, or one audience other than writ")
