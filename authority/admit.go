@@ -151,6 +151,9 @@ func addAdmitted(m *minting, req *trust.Request, o *trust.Offer) error {
 		own = o.Limits
 	case req.Kind == trust.Token:
 		m.record.Audience, m.input.Kind, own = o.Audiences[0], policy.KindExchange, o.For(o.Audiences[0])
+		for i, c := range own {
+			own[i] = m.withSubjectOwner(c)
+		}
 	default:
 		resource, err := m.setGrant(&api.GrantRequest{Audiences: o.Audiences, Holder: req.Holder, Caveats: req.Conditions, ThirdParty: req.ThirdParty})
 		if err != nil {

@@ -2,6 +2,7 @@ package authority
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"fmt"
 	"slices"
 	"strconv"
@@ -119,6 +120,21 @@ func recordBudgets(r *state.TokenRecord, inherited, asked []string) error {
 	return nil
 }
 
+// isSubjectRate reports whether a limit is a rate that counts over all tokens of the subject. A
+// caller can repeat a token exchange at will, so the result cannot own the rate.
+func (m *minting) isSubjectRate(condition string) bool {
+	return m.identity.Exchanged() && m.record.Audience != api.AdminAudience && strings.HasPrefix(condition, "max-rate ")
+}
+
+// withSubjectOwner adds the owner to such a rate. Services count rates, so it needs no record.
+func (m *minting) withSubjectOwner(condition string) string {
+	if !m.isSubjectRate(condition) {
+		return condition
+	}
+	sum := sha256.Sum256([]byte("writ/v1/rate " + m.record.Subject))
+	return condition + " " + capability.TokenID(sum[:16]).String() + "/" + capability.BranchID(sum[16:]).String()
+}
+
 // addLimits adds the conditions of a role, a ceiling or a policy, unless the token has them. Its
 // top grant owns those that count, so that another exchange does not renew them.
 func (a *Authority) addLimits(m *minting, conditions []string) error {
@@ -139,8 +155,8 @@ func (a *Authority) addLimits(m *minting, conditions []string) error {
 			return err
 		case l.owned:
 			return errOwner()
-		case l.word == "" || owner == capability.TokenID{}:
-			if !slices.Contains(has, c) {
+		case l.word == "" || owner == capability.TokenID{} || m.isSubjectRate(c):
+			if c = m.withSubjectOwner(c); !slices.Contains(has, c) {
 				plain = append(plain, c)
 			}
 		default:

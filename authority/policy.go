@@ -164,7 +164,10 @@ func (a *Authority) notInherited(m *minting, conditions []string) ([]string, err
 	}
 	var v policy.Verdict
 	err = json.Unmarshal(top.Decision, &v)
-	return slices.DeleteFunc(slices.Clone(conditions), func(c string) bool { return slices.Contains(v.Conditions, c) }), err
+	return slices.DeleteFunc(slices.Clone(conditions), func(c string) bool {
+		_, inner, _ := terms.Cut(c)
+		return slices.Contains(v.Conditions, c) && !m.isSubjectRate(c) && !m.isSubjectRate(inner)
+	}), err
 }
 
 // conditionsFor puts a policy's conditions into the form for a request. In a grant, a plain

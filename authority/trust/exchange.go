@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -130,6 +131,9 @@ func (x *Exchange) request(subject, actor *shown) (r *Request, err error) {
 		if !actor.id.Workload || actor.Claims["act"] != nil {
 			return nil, badGrant("the actor's or the client's token must be a workload's own")
 		}
+		if subject.id.Workload && !reflect.DeepEqual(subject.Claims, actor.Claims) { // the policy would see only the actor
+			return nil, badGrant("a workload acts for a person, and not for another workload")
+		}
 		r.Identity.Actor, r.Evidence.ActorIssued = actor.id, actor.IssuedAt
 	}
 	if r.Holder, err = x.Holder(subject.id.Subject); err != nil {
@@ -204,6 +208,9 @@ func (x *Exchange) verify(ctx context.Context, name string, types ...string) (*s
 		}
 		var id *Identity
 		if id, err = i.Identify(r.token.Claims); err == nil {
+			if types[0] != typeJAG {
+				id.Ties = append(id.Ties, i.exchangeTie)
+			}
 			return &shown{r.token, i, id}, nil
 		}
 	}

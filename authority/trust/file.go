@@ -142,7 +142,7 @@ func (f *File) read(text []byte) (err error) {
 		return err
 	}
 	if len(f.Ties()) > maxTies {
-		return fmt.Errorf("the roles of operators have more than %d members", maxTies)
+		return fmt.Errorf("more than %d issuers, keys and members of operators' roles", maxTies)
 	}
 	return nil
 }

@@ -80,7 +80,7 @@ func TestTiesArePermanent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := strings.Join(f.Ties(), " "); got != "a70390d55c7c38903746730477907d83 cb73ac074723651c358f5d1fa15198ec" {
+	if got := strings.Join(f.Ties(), " "); got != "58bdb827b606f4939f1400eb583060a0 a70390d55c7c38903746730477907d83" {
 		t.Error(got)
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/writ-dev/writ/authority/internal/terms"
 	"github.com/writ-dev/writ/authority/oidc"
+	"github.com/writ-dev/writ/authority/policy"
 )
 
 // Issuer is an identity provider, or a platform that signs tokens for its workloads.
@@ -50,6 +51,8 @@ type Issuer struct {
 	Signals *Signals `toml:"signals"`
 
 	grantLifetime time.Duration
+	ties          []string // of all its identities: see File.Ties
+	exchangeTie   string   // of those from a token with Audience
 }
 
 func (i *Issuer) ofPeople() bool { return i.People || i.IDJAG || i.ClientID != "" }
@@ -60,6 +63,7 @@ func (i *Issuer) Pin() string { return i.URL + " " + i.SubjectClaim }
 
 func (i *Issuer) check(_ *File, name string) (err error) {
 	i.Name, i.SubjectClaim, i.GroupsClaim = name, cmp.Or(i.SubjectClaim, "sub"), cmp.Or(i.GroupsClaim, "groups")
+	i.setTies()
 	domain, spiffe := strings.CutPrefix(i.URL, "spiffe://")
 	switch {
 	case slices.Contains([]string{"service", "system", "root", "writ", "client"}, name):
@@ -68,7 +72,7 @@ func (i *Issuer) check(_ *File, name string) (err error) {
 		return errors.New("a trust domain is spiffe://DOMAIN, needs keys_url or keys, and has no people")
 	case len(i.Pin()) > maxClaim:
 		return errors.New("url and subject are too long")
-	case i.Keys != "" && (i.KeysURL != "" || !publicKeys(i.Keys)):
+	case i.Keys != "" && (i.KeysURL != "" || len(publicKeys(i.Keys)) == 0):
 		return errors.New("keys is a JWK set of public keys, and replaces keys_url")
 	case i.ClientID == "" && i.Audience == "" && !i.IDJAG:
 		return errors.New("one of client_id (sign-in), audience (exchange) and id_jag is required")
@@ -108,11 +112,13 @@ func (i *Issuer) check(_ *File, name string) (err error) {
 	return err
 }
 
-// publicKeys reports whether text is a JWK set without secrets. Every viewer reads the file.
-func publicKeys(text string) bool {
+// publicKeys returns the keys of a JWK set, or nil if it has secrets. Every viewer reads the file.
+func publicKeys(text string) []map[string]any {
 	var set struct{ Keys []map[string]any }
-	return json.Unmarshal([]byte(text), &set) == nil && len(set.Keys) > 0 &&
-		!slices.ContainsFunc(set.Keys, func(k map[string]any) bool { return k["d"] != nil || k["k"] != nil })
+	if json.Unmarshal([]byte(text), &set) != nil || slices.ContainsFunc(set.Keys, func(k map[string]any) bool { return k["d"] != nil || k["k"] != nil }) {
+		return nil
+	}
+	return set.Keys
 }
 
 // Identity is a verified person or workload. It holds no secret.
@@ -134,10 +140,17 @@ type Identity struct {
 	Claims map[string]any `json:"claims,omitempty"` // of a workload
 	Actor  *Identity      `json:"actor,omitempty"`  // the workload that brought this subject's token
 
+	Ties []string `json:"ties,omitempty"` // of the settings under which it was verified
+
 	// Set at admission, from the Request:
 	Role   string `json:"role,omitempty"`
 	Client string `json:"client,omitempty"`
 	Flow   string `json:"flow,omitempty"`
+}
+
+// Exchanged reports whether the identity was admitted without a sign-in. id may be nil.
+func (id *Identity) Exchanged() bool {
+	return id != nil && (id.Flow == policy.FlowTokenExchange || id.Flow == policy.FlowJWTBearer)
 }
 
 const (
@@ -155,7 +168,7 @@ func (i *Issuer) Identify(claims map[string]any) (*Identity, error) {
 	if sub == "" || strings.ContainsRune(sub, unicode.ReplacementChar) { // JSON decoders turn many texts into this one
 		return nil, denied("the token has no usable claim %s", i.SubjectClaim)
 	}
-	id := &Identity{Issuer: i.Name, Subject: i.Name + ":" + encodeSub(sub)}
+	id := &Identity{Issuer: i.Name, Subject: i.Name + ":" + encodeSub(sub), Ties: slices.Clip(i.ties)}
 	if !i.ofPeople() {
 		id.Workload, id.Claims = true, claims
 		return id, nil

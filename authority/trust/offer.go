@@ -112,7 +112,7 @@ func (f *File) Offer(r *Request, registry Registry) (*Offer, error) {
 	case r.Kind == Session && id.Workload:
 		return nil, denied("only people sign in")
 	case r.Kind == Session:
-		return &Offer{TTL: r.ttl(sessionTTL, sessionTTL), Ties: []string{f.Issuers[id.Issuer].tie()}}, nil
+		return &Offer{TTL: r.ttl(sessionTTL, sessionTTL), Ties: f.tiesOf(id)}, nil
 	case r.Kind == Operator, r.Role == Approver, role != nil && role.Operator != "", slices.Contains(r.Audiences, api.AdminAudience):
 		return f.offerOperator(r)
 	case r.Kind == Token && (len(r.Audiences) != 1 || len(r.agents()) == 0):
@@ -125,9 +125,7 @@ func (f *File) Offer(r *Request, registry Registry) (*Offer, error) {
 	if o.TTL = r.ttl(grantTTL, maxGrantTTL); r.Kind == Token {
 		o.TTL = r.ttl(tokenTTL, tokenTTL)
 	}
-	for ; id != nil; id = id.Actor {
-		o.Ties = append(o.Ties, f.Issuers[id.Issuer].tie())
-	}
+	o.Ties = f.tiesOf(id)
 	return o, nil
 }
 
@@ -165,7 +163,7 @@ func (f *File) offerOperator(r *Request) (*Offer, error) {
 	}
 	o := &Offer{
 		Operator: true, Role: role.Name, Audiences: []string{api.AdminAudience}, Limits: slices.Clone(role.Conditions),
-		TTL: r.ttl(role.lifetime(), role.lifetime()), Ties: []string{f.Issuers[id.Issuer].tie()},
+		TTL: r.ttl(role.lifetime(), role.lifetime()), Ties: f.tiesOf(id),
 	}
 	if role.Name != Approver {
 		o.Ties = append(o.Ties, role.tie(role.entryOf(id)))

@@ -191,7 +191,10 @@ func (f *File) checkSecondFactor(r *Role, id *Identity) error {
 // admission when a push removes one of its ties. So the state never has to read the file.
 func (f *File) Ties() (ties []string) {
 	for _, i := range f.issuers {
-		ties = append(ties, i.tie())
+		ties = append(ties, i.ties...)
+		if i.Audience != "" {
+			ties = append(ties, i.exchangeTie)
+		}
 	}
 	for _, r := range f.roles {
 		if r.Operator == "" {
@@ -208,8 +211,24 @@ func (f *File) Ties() (ties []string) {
 	return slices.Compact(ties)
 }
 
-// tie changes with the issuer's when, since the claims of people are not kept for a later check.
-func (i *Issuer) tie() string { return tieOf("issuer", i.Name, i.ofPeople(), i.When) }
+// setTies hashes the settings that decide whose tokens are accepted. Tokens are not kept for a
+// later check. Each listed key has its own tie, so adding a key ends nothing.
+func (i *Issuer) setTies() {
+	i.ties = []string{tieOf("issuer", i.Name, i.ofPeople(), i.When, i.KeysURL, i.GroupsClaim)}
+	for _, key := range publicKeys(i.Keys) {
+		i.ties = append(i.ties, tieOf("key", i.Name, key))
+	}
+	i.exchangeTie = tieOf("audience", i.Name, i.Audience)
+}
+
+// tiesOf returns the ties of an identity's issuers: at its verification, and now. So the state
+// refuses an identity that a push has overtaken.
+func (f *File) tiesOf(id *Identity) (ties []string) {
+	for ; id != nil; id = id.Actor {
+		ties = union(union(ties, f.Issuers[id.Issuer].ties...), id.Ties...)
+	}
+	return ties
+}
 
 func (r *Role) tie(member string) string {
 	return tieOf("role", r.Name, member, r.SecondFactor, strings.Join(r.Conditions, "\n"))
