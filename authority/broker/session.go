@@ -84,14 +84,30 @@ func (b *Broker) Require(w http.ResponseWriter, r *http.Request, need Need) (*Se
 	return nil, b.begin(w, r, need)
 }
 
-const sessionCookie = "session"
+const (
+	sessionCookie = "session"
+	maxSessions   = 32 // in the cookie
+)
+
+// sessions returns the browser's sessions, newest first. A new sign-in leaves the earlier ones
+// valid, since requests for approval may depend on them. Signing out ends them all.
+func (b *Broker) sessions(r *http.Request) (ids []capability.TokenID) {
+	if b.OpenCookie(r, sessionCookie, &ids) != nil {
+		return nil
+	}
+	return ids
+}
 
 // session returns the browser's live session, or nil.
 func (b *Broker) session(r *http.Request) (*Session, error) {
-	s := new(Session)
-	if genuine := b.OpenCookie(r, sessionCookie, &s.ID) == nil; !genuine {
-		return nil, nil
+	if ids := b.sessions(r); len(ids) > 0 {
+		return b.liveSession(r, ids[0])
 	}
+	return nil, nil
+}
+
+func (b *Broker) liveSession(r *http.Request, id capability.TokenID) (*Session, error) {
+	s := &Session{ID: id}
 	// Another node may have made or revoked the session a moment ago.
 	err := b.Authority.Barrier(r.Context())
 	if err != nil {
@@ -186,12 +202,14 @@ func (b *Broker) home(w http.ResponseWriter, r *http.Request) error {
 }
 
 func (b *Broker) signOut(w http.ResponseWriter, r *http.Request) error {
-	s, err := b.session(r)
-	if s != nil {
-		_, err = b.Authority.Revoke(r.Context(), s.Call, &revocation.Revocation{Kind: revocation.Token, Token: s.ID, Reason: "signed out"})
-	}
-	if err != nil {
-		return err
+	for _, id := range b.sessions(r) {
+		s, err := b.liveSession(r, id)
+		if s != nil {
+			_, err = b.Authority.Revoke(r.Context(), s.Call, &revocation.Revocation{Kind: revocation.Token, Token: s.ID, Reason: "signed out"})
+		}
+		if err != nil {
+			return err
+		}
 	}
 	b.setCookie(w, sessionCookie, "", 0)
 	return page.Message(w, "You are signed out", "This browser's session has ended. Programs keep the access that you gave them, and you may still be signed in at your identity provider.")

@@ -36,6 +36,7 @@ const (
 type attempt struct {
 	Need
 	Nonce, Verifier string
+	Began           time.Time
 }
 
 func stateOf(sealed string) string {
@@ -130,7 +131,7 @@ func (b *Broker) toProvider(w http.ResponseWriter, r *http.Request, name string,
 		return errNoProvider
 	}
 	need.Issuer = name
-	at := &attempt{Need: need, Nonce: rand.Text(), Verifier: rand.Text() + rand.Text()}
+	at := &attempt{Need: need, Nonce: rand.Text(), Verifier: rand.Text() + rand.Text(), Began: b.Authority.Now()}
 	sealed, err := b.Seal(signInCookie, at, signInLife)
 	if err != nil {
 		return err
@@ -178,6 +179,8 @@ func (b *Broker) takeAttempt(w http.ResponseWriter, r *http.Request) (*attempt, 
 type verified struct {
 	Person *trust.Identity
 	Need
+	Began   time.Time            // a later revocation of the person refuses the sign-in: a browser can hold a code back
+	Earlier []capability.TokenID // the browser's sessions
 }
 
 // identify asks the provider for the person behind a callback.
@@ -213,7 +216,7 @@ func (b *Broker) identify(w http.ResponseWriter, r *http.Request) (*verified, er
 			Hint: "check your account at the provider, or ask your operator",
 		}
 	}
-	return &verified{person, at.Need}, nil
+	return &verified{person, at.Need, at.Began, b.sessions(r)}, nil
 }
 
 // callback talks to the provider from this node, so a slow provider holds no place at the leader.
@@ -228,7 +231,9 @@ func (b *Broker) callback(w http.ResponseWriter, r *http.Request) error {
 }
 
 func (b *Broker) openSession(w http.ResponseWriter, r *http.Request, v *verified) error {
-	s, err := b.Authority.Admit(r.Context(), &trust.Request{Kind: trust.Session, Identity: v.Person, Purpose: "browser session", Address: Remote(r)})
+	s, err := b.Authority.Admit(r.Context(), &trust.Request{
+		Kind: trust.Session, Identity: v.Person, Evidence: trust.Evidence{Issued: v.Began}, Purpose: "browser session", Address: Remote(r),
+	})
 	if errors.Is(err, capability.CodeRevoked) && v.After == 0 {
 		// A signal has ended a sign-in that the provider still remembers.
 		v.After = v.Person.AuthTime + 1
@@ -237,7 +242,8 @@ func (b *Broker) openSession(w http.ResponseWriter, r *http.Request, v *verified
 	if err != nil {
 		return err
 	}
-	if err := b.SealCookie(w, sessionCookie, s.ID, s.NotAfter.Sub(b.Authority.Now())); err != nil {
+	all := slices.Insert(v.Earlier, 0, s.ID)
+	if err := b.SealCookie(w, sessionCookie, all[:min(len(all), maxSessions)], s.NotAfter.Sub(b.Authority.Now())); err != nil {
 		return err
 	}
 	// With the slash, no text in Return can name another host.

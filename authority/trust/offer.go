@@ -69,7 +69,8 @@ type Request struct {
 	Program *api.Agent
 }
 
-// Evidence describes the tokens of other issuers behind a Request. It is zero for a sign-in.
+// Evidence describes the tokens of other issuers behind a Request. It is zero if the request
+// names a Session.
 type Evidence struct {
 	Issued      time.Time // of the subject's token: a later revocation of the subject refuses it
 	ActorIssued time.Time // the same, for Identity.Actor
