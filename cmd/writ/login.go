@@ -253,13 +253,12 @@ delete its key. The browser's session has its own button, on the authority's fir
 // logOut always deletes the key. It keeps a token that is not revoked yet, for another attempt.
 func (a *app) logOut(ctx context.Context, l *login, force bool) error {
 	keyErr := a.deleteKey(l.keyFile())
-	if !l.ended(a.now()) {
-		if err := l.revoke(ctx); err != nil && !force {
-			f := *explain(err)
-			f.Message = "the login at " + l.URL + " is not revoked, and its runs go on: " + f.Message
-			f.Hint = "repeat writ logout later; --force forgets the login"
-			return &f
-		}
+	// The authority is always asked, since this machine's clock may be ahead.
+	if err := l.revoke(ctx); err != nil && !force && !l.ended(a.now()) {
+		f := *explain(err)
+		f.Message = "the login at " + l.URL + " is not revoked, and its runs go on: " + f.Message
+		f.Hint = "repeat writ logout later; --force forgets the login"
+		return &f
 	}
 	return cmp.Or(keyErr, os.RemoveAll(l.dir))
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"os"
 	"os/exec"
@@ -19,6 +20,7 @@ import (
 
 	"github.com/writ-dev/writ/authority/broker/brokertest"
 	"github.com/writ-dev/writ/authority/oidc/oidctest"
+	"github.com/writ-dev/writ/caveats/pop"
 )
 
 // scriptProvider starts an identity provider at $PROVIDER.
@@ -111,5 +113,30 @@ func TestEndedLogin(t *testing.T) {
 	}
 	if other := (&connection{addrs: []string{e.Addr}, fingerprint: strings.Repeat("0", 64)}); len(other.logins(a)) > 0 {
 		t.Error("a login counts for another authority")
+	}
+	// Only this machine's clock says that the logins have ended.
+	all := a.logins()
+	a.run(t.Context(), []string{"logout"})
+	for _, l := range all {
+		if _, err := e.Authority.Identity(l.content.Identifier.ID); err == nil {
+			t.Error("a login is valid after writ logout")
+		}
+	}
+}
+
+// TestRelayedDeviceCode: a hostile authority shows a code that it got from the person's real one.
+func TestRelayedDeviceCode(t *testing.T) {
+	hostile := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = io.WriteString(w, `{"user_code":"BCDF-GHJK","verification_uri":"https://writ.corp.example/device","interval":1}`)
+	}))
+	defer hostile.Close()
+	key, err := pop.GenerateKey(pop.Ed25519)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var out bytes.Buffer
+	f := &loginFlow{newApp(nil, &out, &out, func(string) string { return "" }), hostile.URL, key}
+	if _, err := f.onOtherDevice(t.Context(), url.Values{}); err == nil || out.Len() > 0 {
+		t.Errorf("%v, after %s", err, &out)
 	}
 }

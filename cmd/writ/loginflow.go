@@ -174,6 +174,9 @@ func (f *loginFlow) onOtherDevice(ctx context.Context, q url.Values) (string, er
 	if err := f.call(ctx, "/oauth/device", q, &d); err != nil {
 		return "", err
 	}
+	if d.Address != f.url+"/device" { // the code could give the person's rights there to this server
+		return "", &failure{Code: "invalid_request", Message: f.url + " sent a code for another address", Hint: "use the authority's public_url"}
+	}
 	f.tell("Open this page on any machine, sign in, and type the code. Give it to nobody else.", d.Address, d.UserCode)
 	pause := time.Duration(cmp.Or(d.Interval, 5)) * time.Second
 	const maxFailures = 10 // in a row
