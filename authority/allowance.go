@@ -15,7 +15,7 @@ import (
 )
 
 // The allowance of a grant with all its runs, or of a person or workload with all its grants.
-// One run, with its subagents, can use a quarter.
+// One run, with its subagents, can use a quarter. So can one OAuth client.
 const (
 	allowanceAtOnce = 16 << 20 // bytes
 	allowanceRate   = 4 << 10  // bytes a second
@@ -76,7 +76,7 @@ func (m *minting) size() int {
 // caveats that holders added: a narrow branch must leave some of the allowance to wider ones.
 func (a *Authority) mayRevokeBranch(token capability.TokenID, added int) bool {
 	o := a.machine.Origin(token)
-	return o.Grant == token || a.branches.take(o.Payer, o.Run, branchCost, 2*added*branchCost, a.cfg.Boot()) == 0
+	return o.Grant == token || a.branches.take(o.Payer, o.Part(), branchCost, 2*added*branchCost, a.cfg.Boot()) == 0
 }
 
 // mayLease counts a lease request against the grant that its token came from, or else against the
@@ -84,7 +84,7 @@ func (a *Authority) mayRevokeBranch(token capability.TokenID, added int) bool {
 // Each service counts on its own, because a service can forge requests for its audience.
 func (a *Authority) mayLease(l *state.Lease) error {
 	o := a.machine.Origin(l.Token)
-	whole, part := cmp.Or(o.Payer, append(slices.Clone(l.Owners), l.Token)[0]), o.Run
+	whole, part := cmp.Or(o.Payer, append(slices.Clone(l.Owners), l.Token)[0]), o.Part()
 	tail, _, _ := a.machine.Registered(l.Token)
 	if i := slices.Index(l.Chain, tail); whole != o.Payer && i >= 0 && i+1 < len(l.Chain) {
 		part = capability.TokenID(l.Chain[i+1])

@@ -154,7 +154,7 @@ func (a *Authority) exchange(ctx context.Context, c Call, from netip.Addr, req *
 		return nil, serviceError(err)
 	}
 	o := a.machine.Origin(c.Token)
-	if wait := a.exchanges.take(o.Payer, o.Run, m.size(), 0, a.cfg.Boot()); wait > 0 {
+	if wait := a.exchanges.take(o.Payer, o.Part(), m.size(), 0, a.cfg.Boot()); wait > 0 {
 		return nil, &api.Error{
 			Code: capability.CodeRateLimited, Status: http.StatusTooManyRequests, RetryAfter: wait + time.Second,
 			Detail: "the grant or the run has made too many exchanges; nothing was done", Hint: "use each token for longer, or give busy agents their own grants",

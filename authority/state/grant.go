@@ -74,6 +74,15 @@ type Origin struct {
 	Issuer IssuerID // of Grant; zero for the root token as it was issued, and for the broker
 }
 
+// Part returns the key of the quarter of Payer's allowance that the token uses, or zero. An OAuth
+// client has no run, and must not use up the allowance with which its person signs in.
+func (o Origin) Part() capability.TokenID {
+	if o.Run == (capability.TokenID{}) && o.Payer != o.Grant {
+		return o.Grant
+	}
+	return o.Run
+}
+
 // IssuerID is the hash of an issuer's Account.
 type IssuerID [16]byte
 
