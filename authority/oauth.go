@@ -40,7 +40,8 @@ func (a *Authority) Preview(ctx context.Context, req *trust.Request) (*trust.Pre
 	if !o.Operator {
 		form.Audiences = o.Audiences
 	}
-	p.Conditions = distinct(append(p.Conditions, conditionsFor(form, d.Conditions)...))
+	p.OfPolicy = conditionsFor(form, d.Conditions)
+	p.Conditions = distinct(append(p.Conditions, p.OfPolicy...))
 	p.Require, p.TTL = except(d.Require, policy.RequireHolder), d.Shorten(p.TTL)
 	if req.Client != trust.CLI && !o.Operator {
 		p.Require = distinct(append(p.Require, a.approvalsOfTokens(ctx, c, m, p)...))

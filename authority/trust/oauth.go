@@ -94,6 +94,7 @@ type Preview struct {
 	Role, Agent string
 	Audiences   []string
 	Conditions  []string // of role, ceiling, request and policy
+	OfPolicy    []string // the policy's part of Conditions
 	Require     []string // the policy's third-party conditions
 	TTL         time.Duration
 }

@@ -176,17 +176,21 @@ func narrow(q request, shown *trust.Preview, answer url.Values) (*request, error
 		return nil, errors.New("choose a lifetime")
 	}
 	q.TTL, q.Role = min(time.Duration(seconds)*time.Second, shown.TTL), shown.Role
-	if q.Audiences = shown.Audiences; shown.Operator {
-		return &q, nil
-	}
-	q.Audiences, q.Conditions = nil, slices.Clone(q.Conditions)
+	q.Conditions = slices.Clone(q.Conditions)
 	for _, c := range shown.Conditions {
-		// A role that grows later must not give a client more than the person saw. Budgets are not
+		// A role that grows later must not give a client more than the person saw. Its budgets are not
 		// copied, since a token has room for only a few.
-		if _, inner, _ := terms.Cut(c); q.Client != loginClient && !strings.HasPrefix(inner, "max-") && !slices.Contains(q.Conditions, c) {
+		_, inner, _ := terms.Cut(c)
+		keep := q.Client != loginClient && !strings.HasPrefix(inner, "max-")
+		// The policy is asked again, and may set fewer limits for a shorter time or with a key.
+		if (keep || slices.Contains(shown.OfPolicy, c)) && !slices.Contains(q.Conditions, c) {
 			q.Conditions = append(q.Conditions, c)
 		}
 	}
+	if q.Audiences = shown.Audiences; shown.Operator {
+		return &q, nil
+	}
+	q.Audiences = nil
 	for _, s := range newChoices(shown, answer).Sections {
 		prefix := "for " + s.Audience + " "
 		if !s.Kept {

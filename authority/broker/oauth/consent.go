@@ -75,13 +75,13 @@ func (s *server) refused(w http.ResponseWriter, r *http.Request, q *question, se
 type consentView struct {
 	*question
 	choices
-	Sealed, Problem, Receiver string
-	Login, Document, Local    bool
+	Sealed, Problem, Receiver, Issuer string
+	Login, Document, Local            bool
 }
 
 func (s *server) ask(w http.ResponseWriter, q *question, session *broker.Session, answer url.Values, problem string) (err error) {
 	v := &consentView{
-		question: q, choices: newChoices(q.Shown, answer), Problem: problem,
+		question: q, choices: newChoices(q.Shown, answer), Problem: problem, Issuer: s.Issuer,
 		Login: q.Request.Client == loginClient, Document: strings.HasPrefix(strings.ToLower(q.Request.Client), "https:"),
 	}
 	if v.Sealed, err = s.Seal("consent", q, consentLife); err != nil {
@@ -124,6 +124,10 @@ func (s *server) consent(w http.ResponseWriter, r *http.Request) error {
 	p, err := s.preview(r, q, session)
 	if err != nil {
 		return s.refused(w, r, asked, session, answer, err)
+	}
+	if slices.ContainsFunc(asked.Shown.Require, func(c string) bool { return !slices.Contains(p.Require, c) }) {
+		asked.Shown.Require = p.Require
+		return s.ask(w, asked, session, answer, "Nothing was done yet: with these limits, the policy demands fewer confirmations than the page showed. Read it again.")
 	}
 	return s.askApprovers(w, r, q, session, p)
 }
