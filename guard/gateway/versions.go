@@ -113,9 +113,8 @@ func (c *call) Result() (unit string, cost uint64, writes []report.Detail) {
 			path, _, _ := strings.Cut(c.target, "?")
 			arguments.Set(report.ArgURL, c.host.Scheme+"://"+c.host.Name+path)
 		}
-		if before != "" || after != "" {
-			writes = append(writes, report.Detail{Before: c.mask.Text(before), After: c.mask.Text(after), Arguments: arguments.Encode()})
-		}
+		// A caller can hang up, or make the answer too long. That must not hide its write from undo.
+		writes = append(writes, report.Detail{Before: c.mask.Text(before), After: cmp.Or(c.mask.Text(after), report.Unknown), Arguments: arguments.Encode()})
 	}
 	switch v.kind {
 	case report.KindPush:

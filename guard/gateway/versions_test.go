@@ -48,6 +48,8 @@ func TestVersionsOfWrites(t *testing.T) {
 		want("DELETE /objects/a", object+" vHEAD none kind=object"+at("/objects/a"))
 		answer = `{"content":{"sha":"blob"},"commit":{"sha":"child","parents":[{"sha":"parent"}]}}`
 		want("PUT /contents", "1 bearer PUT /contents push refs parent child kind=commit"+at("/contents"))
+		answer = `{"commit":{"sha":"child","message":"` + strings.Repeat("x", 256<<10) + `"}}`
+		want("PUT /contents", "1 bearer PUT /contents push refs unknown kind=commit"+at("/contents"))
 
 		const path = "/git/app/git-receive-pack"
 		push := " bearer POST /git/{repo}/git-receive-pack push repos/app " + strings.Repeat("1", 40) + " "

@@ -137,4 +137,6 @@ const (
 
 	// Absent is the version of a resource that does not exist.
 	Absent = "none"
+	// Unknown is the version after a write whose answer did not come or had no version.
+	Unknown = "unknown"
 )

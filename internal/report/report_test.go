@@ -37,6 +37,21 @@ func TestOneTokenCannotFillTheReport(t *testing.T) {
 	}
 }
 
+// One push has a row for each ref, and one grant gives many tokens.
+func TestPushesCannotFillTheReport(t *testing.T) {
+	table := NewTable()
+	for i := range 100 * tokenWrites {
+		table.Add(&Call{Token: [16]byte{1, byte(i / tokenWrites)}, Counted: true, Detail: Detail{After: "junk"}})
+	}
+	table.Add(&Call{Token: [16]byte{2}, Detail: Detail{Before: "v1"}})
+	table.Add(&Call{Token: [16]byte{1}, Resource: []string{"secret"}})
+	batches := table.Take()
+	rows := batches[len(batches)-1].Rows
+	if last := rows[len(rows)-2:]; last[0].Before != "v1" || last[1].Resource != "secret" {
+		t.Errorf("%d dropped, the last rows %+v", table.Dropped(), last)
+	}
+}
+
 func TestFullTableCountsDroppedCalls(t *testing.T) {
 	table, long := NewTable(), strings.Repeat("x", 2000)
 	for i := range tableRows + 100 {

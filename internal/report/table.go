@@ -19,11 +19,13 @@ const (
 	tableDetails = 2 * MaxRows // beyond it, new rows have no resource, branch or client
 	tableRoutes  = 3 * MaxRows // beyond it, new rows have no action or route either
 	tableSingles = 400         // with a reference or arguments
+	tableWrites  = MaxRows     // beyond it, a token has only firstWrites
 
 	tokenDetails = 1024
 	tokenRoutes  = tokenDetails + 64
 	tokenSingles = 100
 	tokenWrites  = 1024 // with versions; apart, so that a caller cannot hide them behind reads
+	firstWrites  = 8
 )
 
 // Call is a call that a guard has judged.
@@ -72,6 +74,7 @@ type window struct {
 	tokens  map[capability.TokenID]int // in shares
 	shares  []share
 	singles int
+	writes  int
 }
 
 type share struct{ rows, singles, writes int }
@@ -226,8 +229,9 @@ func (w *window) addSingle(key []byte, c *Call) bool {
 	}
 	s := w.share(c.Token)
 	switch write := c.Before != "" || c.After != ""; {
-	case write && s.writes < tokenWrites:
+	case write && (s.writes < firstWrites || s.writes < tokenWrites && w.writes < tableWrites):
 		s.writes++
+		w.writes++
 	case !write && s.singles < tokenSingles && w.singles < tableSingles && len(w.rows) < tableRoutes:
 		s.singles++
 		w.singles++
@@ -277,7 +281,7 @@ func (t *Table) Take() (batches []*Batch) {
 	clear(w.rows)
 	clear(w.index)
 	clear(w.tokens)
-	w.keys, w.rows, w.shares, w.singles = w.keys[:0], w.rows[:0], w.shares[:0], 0
+	w.keys, w.rows, w.shares, w.singles, w.writes = w.keys[:0], w.rows[:0], w.shares[:0], 0, 0
 	return batches
 }
 
