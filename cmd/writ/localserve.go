@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/writ-dev/writ/authority"
@@ -158,7 +159,7 @@ func (h localHome) endStoppedRuns(ctx context.Context, n *node) error {
 			return err
 		}
 		for _, t := range page.Tokens {
-			if t.Grant != nil && (t.Grant.Run || t.Subject == localSubject) && !t.Revoked && t.NotAfter.After(n.Now()) {
+			if t.Grant != nil && (t.Grant.Run || strings.HasPrefix(t.Subject, localSubject)) && !t.Revoked && t.NotAfter.After(n.Now()) {
 				if _, err := n.Revoke(ctx, byNode, &revocation.Revocation{Kind: revocation.Token, Token: t.ID, Reason: "writ local stop"}); err != nil {
 					return err
 				}

@@ -78,6 +78,13 @@ func TestRunOnOneMachine(t *testing.T) {
 		writ local stop; writ local start; sh get a'`, works, "stopped", `"code":"revoked"`)
 	sh(`writ activity --refused | tee refused; writ trace $(awk '/resource_denied/ {print $3}' refused)`,
 		"notes", "read", " b ", "refused: resource_denied", "└ grant", "└ token", "1 refused", "revoke")
+	// A detector stops one program, and the others go on.
+	sh(`printf 'skip_trial = true\n[[rule]]\naction = "stop"' > watch.toml; writ watch push watch.toml
+		printf '#!/bin/sh\nfor n; do sh get $n; done' > prober; chmod +x prober
+		writ run --with notes -c 'resource a' ./prober 1 2 3 4 5 6 7 8
+		until writ watch list | grep probe:; do sleep 0.2; done
+		writ run --with notes ./prober a || true; writ run --with notes sh get a
+		writ watch resume 1 --reason harmless; writ run --with notes ./prober a`, "local-agent:prober", "writ watch resume 1", works, "closed", works)
 	// The same process plays a company's authority and gateway.
 	l := h.running()
 	if l == nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -24,7 +25,7 @@ import (
 )
 
 const (
-	localSubject = "local-agent" // of the runs that have no grant file
+	localSubject = "local-agent:" // and the program's name, for a run without a grant file
 	localRunTTL  = 24 * time.Hour
 	revokeWait   = 2 * time.Second // at the end of a run
 )
@@ -128,8 +129,10 @@ func (a *app) grantLocally(ctx context.Context, o *runFlags, cfg *grant.Config) 
 		return nil, err
 	}
 	a.atEnd = append(a.atEnd, c.Close)
+	// Each program has its own subject, so that a detector's act on one does not reach the others.
+	subject := fmt.Sprintf("%s%.100s", localSubject, url.QueryEscape(cfg.Program.Name))
 	g, err := grant.New(ctx, c.Client, api.GrantRequest{
-		Audiences: cfg.Audiences, Subject: localSubject, Owner: cmp.Or(a.getenv("USER"), "local"), Purpose: "run " + cfg.Program.Name,
+		Audiences: cfg.Audiences, Subject: subject, Owner: cmp.Or(a.getenv("USER"), "local"), Purpose: "run " + cfg.Program.Name,
 		Holder: key.HolderKey().String(), TTLSeconds: int64(cmp.Or(o.ttl, localRunTTL) / time.Second),
 	})
 	if err != nil {
