@@ -220,6 +220,7 @@ func newExchange(parent *state.TokenRecord, req *api.GrantExchangeRequest) (m *m
 	}
 	m = &minting{kind: state.KindExchange, record: state.TokenRecord{
 		Audience: req.Audience, Subject: parent.Subject, Owner: parent.Owner, Purpose: parent.Purpose, Auditor: parent.Auditor, Agent: parent.Agent,
+		Issuer: parent.Watched().Issuer,
 	}}
 	if m.ttl, err = ttl(cmp.Or(req.TTLSeconds, int64(most/time.Second)), run); err != nil {
 		return nil, err

@@ -539,7 +539,7 @@ func (a *Authority) prepareDerive(ctx context.Context, c Call, req *api.DeriveRe
 	m := &minting{record: state.TokenRecord{
 		Audience: req.Audience, Subject: id.Subject, Owner: parent.Owner, Purpose: parent.Purpose, Auditor: parent.Auditor,
 		Agent: parent.Agent, Parent: &state.Parent{Token: id.ID, Branches: branches, Holders: addedHolders(in, parent)},
-		Actors: append(slices.Clone(parent.Actors), service.Name),
+		Actors: append(slices.Clone(parent.Actors), service.Name), Issuer: parent.Watched().Issuer,
 	}}
 	m.input.Origin.Flow = policy.FlowDerive
 	if m.ttl, err = ttl(req.TTLSeconds, false); err != nil {

@@ -20,7 +20,8 @@ type Use struct {
 	// These fields come from the registry. They are empty if the caller had no genuine token, or if
 	// the registry does not have the token.
 	Subject string             `json:"subject,omitempty"`
-	Agent   string             `json:"agent,omitempty"` // the first agent that acts for the subject
+	Agent   string             `json:"agent,omitempty"`  // the first agent that acts for the subject
+	Issuer  string             `json:"issuer,omitempty"` // the operator that chose the subject
 	Owner   string             `json:"owner,omitempty"`
 	Grant   capability.TokenID `json:"grant,omitzero"` // the highest grant above the token
 	// Lent is set for a derived token, and for a narrowed bearer token: the agent may have passed it on.

@@ -133,6 +133,9 @@ type Watched struct {
 	Subject  string `json:"subject" cbor:"1,keyasint"`
 	Agent    string `json:"agent,omitempty" cbor:"2,keyasint,omitempty"`
 	Audience string `json:"audience" cbor:"3,keyasint"`
+	// Issuer is the operator that chose the subject. It is empty for a person or a workload. Another
+	// operator can choose the same subject, and its tokens are then another agent's.
+	Issuer string `json:"issuer,omitempty" cbor:"4,keyasint,omitempty"`
 }
 
 // FindingEvidence has a detector's figures, and the call that crossed its threshold. The caller

@@ -79,6 +79,10 @@ type finding struct {
 	AnsweredBy string          `cbor:"40,keyasint,omitempty"`
 	Window     int64           `cbor:"41,keyasint,omitempty"` // start of the present slowWindow
 	Leased     int             `cbor:"42,keyasint,omitempty"` // calls in that window
+
+	// A stop pauses the grant of the evidence's token, for runs from this stamp on.
+	Grant capability.TokenID `cbor:"43,keyasint,omitzero"`
+	Stamp int64              `cbor:"44,keyasint,omitempty"`
 }
 
 // recent reports whether t is less than d from now. A time far ahead came from a wrong clock, and
@@ -161,7 +165,7 @@ func (b *Find) valid() bool {
 	w, e := &b.Watched, &b.Evidence
 	return capability.ValidName(b.Detector, 32) && capability.ValidName(w.Subject, capability.MaxSubject) &&
 		capability.ValidName(w.Audience, capability.MaxAudience) && validText(e.Summary) &&
-		max(len(w.Agent), len(e.Service), len(e.Call)) <= MaxText
+		max(len(w.Agent), len(w.Issuer), len(e.Service), len(e.Call)) <= MaxText
 }
 
 // find opens a finding or keeps it open, and acts on it.
@@ -169,7 +173,7 @@ func (a *applier) find(h *Header, b *Find) (*FindResult, error) {
 	if h.Actor.Token != (capability.TokenID{}) || !b.valid() {
 		return nil, refuse(api.CodeInvalid, "the finding is malformed, or does not come from a node")
 	}
-	if e := a.tokens.find(b.Evidence.Token); e != nil && a.record(e.id).watched() != b.Watched {
+	if e := a.tokens.find(b.Evidence.Token); e != nil && a.record(e.id).Watched() != b.Watched {
 		return nil, refuse(api.CodeInvalid, "the evidence is about the token of another agent or audience")
 	}
 	fs, now := &a.findings, h.now()
@@ -263,12 +267,17 @@ func (a *applier) temper(b *Find, wanted api.WatchAction, now int64) (action api
 }
 
 // others counts the other subjects of a report's audience that have a matching finding. Unproven
-// findings are counted apart, so that a stranger cannot disarm the detectors.
+// findings are counted apart, so that a stranger cannot disarm the detectors. An operator can make up
+// subjects, so they count as one for the agents of others.
 func (fs *findings) others(b *Find, matches func(*finding) bool) int {
-	subjects := make(map[string]bool)
+	subjects := make(map[api.Watched]bool)
 	for _, f := range fs.all {
 		if w := &f.Watched; w.Audience == b.Watched.Audience && w.Subject != b.Watched.Subject && f.Evidence.Unproven == b.Evidence.Unproven && matches(f) {
-			subjects[w.Subject] = true
+			if account := Account(w.Issuer); w.Issuer != "" && (b.Watched.Issuer == "" || account != Account(b.Watched.Issuer)) {
+				subjects[api.Watched{Issuer: account}] = true
+			} else {
+				subjects[api.Watched{Subject: w.Subject}] = true
+			}
 		}
 	}
 	return len(subjects)
@@ -287,7 +296,7 @@ func (a *applier) makeRoomForFinding(w api.Watched, action api.WatchAction, now 
 			if here {
 				ofAudience++
 			}
-			if here && f.Watched.Subject == w.Subject {
+			if here && f.Watched.Subject == w.Subject && f.Watched.Issuer == w.Issuer {
 				ofSubject++
 			}
 		case here:

@@ -32,7 +32,7 @@ func watching(t *testing.T, action api.WatchAction) *rig {
 }
 
 func (r *rig) report(audience, subject string) *Find {
-	return &Find{Detector: "probe", Watched: api.Watched{Subject: subject, Audience: audience}, Evidence: api.FindingEvidence{Summary: "8 refusals"}, At: r.stamp + 1}
+	return &Find{Detector: "probe", Watched: api.Watched{Subject: subject, Audience: audience, Issuer: SystemActor}, Evidence: api.FindingEvidence{Summary: "8 refusals"}, At: r.stamp + 1}
 }
 
 func (r *rig) finds(f *Find, want api.WatchAction) {
@@ -190,6 +190,16 @@ func TestLyingServiceMeetsTheBrakes(t *testing.T) {
 		}
 		r.finds(r.report("corp", "agent-1"), api.WatchStop)
 	}
+}
+
+func TestMadeUpSubjectsDisarmNoDetector(t *testing.T) {
+	r := watching(t, api.WatchStop)
+	for i := range 2 * maxStopped {
+		f := r.report("corp", fmt.Sprint("decoy-", i))
+		f.Watched.Issuer = fmt.Sprint("mallory:", i)
+		r.must(KindFind, f)
+	}
+	r.finds(r.report("corp", "alice"), api.WatchStop)
 }
 
 func TestFindingsAreBounded(t *testing.T) {

@@ -18,11 +18,14 @@ const (
 	slowWindow = 10 * time.Second
 )
 
-// watched returns the agent and audience of a token.
-func (r *TokenRecord) watched() api.Watched {
+// Watched returns the agent and audience of a token.
+func (r *TokenRecord) Watched() api.Watched {
 	w := api.Watched{Subject: r.Subject, Audience: r.Audience}
 	if len(r.Agents) > 0 {
 		w.Agent = r.Agents[0]
+	}
+	if r.Admitted() == (capability.TokenID{}) {
+		w.Issuer = cmp.Or(r.Issuer, r.IssuedBy)
 	}
 	return w
 }
@@ -38,7 +41,7 @@ func (a *applier) restraint(h *Header, e *tokenEntry, action api.WatchAction) *f
 	if a.findings.of[[2]name16{e.subject, e.audience}] == nil {
 		return nil
 	}
-	return a.findings.inForce(a.record(e.id).watched(), action, h.now())
+	return a.findings.inForce(a.record(e.id).Watched(), action, h.now())
 }
 
 // act revokes the tokens that a finding's action ends. It returns their ids, and whether Reach
@@ -62,12 +65,14 @@ func (a *applier) act(h *Header, f *finding) (reached []string, more bool) {
 		}
 		end(e)
 	case api.WatchStop:
+		grant, _ := a.tokens.origin(a.tokens.byID[f.Evidence.Token])
+		f.Grant, f.Stamp = a.tokens.slots[grant].id, h.Stamp
 		for i, id := range sortedIDs(a.tokensAt(f.Watched, h.now())) {
 			if max(i, len(reached)) >= a.step.reach {
 				a.schedule(h, firstOf(id))
 				return reached, true
 			}
-			if _, dead := a.revoked.tokens[id]; !dead && a.record(id).watched() == f.Watched {
+			if _, dead := a.revoked.tokens[id]; !dead && a.record(id).Watched() == f.Watched {
 				end(a.tokens.find(id))
 			}
 		}
@@ -102,10 +107,21 @@ func (a *applier) stopped(h *Header, e *tokenEntry) bool {
 	return !dead && a.restraint(h, e, api.WatchStop) != nil
 }
 
-// checkPaused refuses a new token for a stopped agent.
+// checkPaused refuses a new token for a stopped agent. The holder of a login chooses the agent's name,
+// so the grant is paused under every name. Only the runs that other agents began before the stop go on.
 func (m *memory) checkPaused(r *TokenRecord) error {
-	if f := m.findings.inForce(r.watched(), api.WatchStop, 0); f != nil { // time does not end a stop
+	if f := m.findings.inForce(r.Watched(), api.WatchStop, 0); f != nil { // time does not end a stop
 		return refuse(api.CodePaused, fmt.Sprintf("a detector stopped this agent at %s; an operator can let it go on with: writ watch resume %d", r.Audience, f.ID))
+	}
+	if r.Parent == nil || len(m.findings.all) == 0 {
+		return nil
+	}
+	t := &m.tokens
+	grant, run := t.origin(t.byID[r.Parent.Token])
+	for _, f := range m.findings.of[placeOf(r.Watched())] {
+		if grant != 0 && f.Grant == t.slots[grant].id && f.Answered == 0 && (run == 0 || capability.TokenID(t.slots[run].id).Millis() >= f.Stamp) {
+			return refuse(api.CodePaused, fmt.Sprintf("a detector stopped another agent of this login at %s; sign in again, or ask an operator for: writ watch resume %d", r.Audience, f.ID))
+		}
 	}
 	return nil
 }
@@ -136,7 +152,7 @@ func (a *applier) countSlowed(h *Header, f *finding) {
 // CheckPace returns the error that a slowed agent's lease would get at now (Unix ms), without
 // writing a log entry. r is the record of the lease's token.
 func (m *Machine) CheckPace(r *TokenRecord, b *Lease, now int64) (err error) {
-	m.read(func(mem *memory) { err = mem.findings.inForce(r.watched(), api.WatchSlow, now).checkPace(b, now) })
+	m.read(func(mem *memory) { err = mem.findings.inForce(r.Watched(), api.WatchSlow, now).checkPace(b, now) })
 	return err
 }
 

@@ -132,6 +132,8 @@ type TokenRecord struct {
 	Decision []byte `cbor:"34,keyasint,omitempty"` // of the policy: see checkDecision
 	// Approvals are the conditions that people discharge. A grant only passes them on to its tokens.
 	Approvals []string `cbor:"37,keyasint,omitempty"`
+	// Issuer is the parent's Watched().Issuer, in an exchanged or derived token.
+	Issuer string `cbor:"44,keyasint,omitempty"`
 }
 
 // Parent identifies the token from which another was derived.
@@ -165,6 +167,7 @@ func (a *applier) issue(h *Header, b *Issue) (*TokenRecord, error) {
 	if err := a.checkAdmission(h, r); err != nil {
 		return nil, err
 	}
+	r.IssuedBy = h.Actor.Name
 	if err := a.checkPaused(r); err != nil {
 		return nil, err
 	}

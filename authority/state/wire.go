@@ -491,6 +491,9 @@ func (t *TokenRecord) appendTo(b []byte) []byte {
 	if len(t.Approvals) != 0 {
 		m.texts(37, t.Approvals)
 	}
+	if t.Issuer != "" {
+		m.text(44, t.Issuer)
+	}
 	return m.b
 }
 
@@ -594,6 +597,10 @@ func (t *TokenRecord) readFrom(r *reader) {
 	if f.has(37) {
 		t.Approvals = r.texts()
 		f.some(len(t.Approvals) != 0)
+	}
+	if f.has(44) {
+		t.Issuer = r.text()
+		f.some(t.Issuer != "")
 	}
 	f.close()
 }

@@ -102,11 +102,11 @@ func (k *Keeper) Report(ctx context.Context, service, audience string, b *report
 
 // token has the registry's facts about a token.
 type token struct {
-	audience, subject, agent, owner string
-	grant                           capability.TokenID
-	holder, derived                 bool
-	tail                            capability.BranchID
-	budgets                         []state.OwnedBudget // of its grant
+	audience, subject, agent, issuer, owner string
+	grant                                   capability.TokenID
+	holder, derived                         bool
+	tail                                    capability.BranchID
+	budgets                                 []state.OwnedBudget // of its grant
 }
 
 // spent returns the largest part of a budget that accepted calls took, in millionths. Only the outermost
@@ -140,9 +140,8 @@ func (k *Keeper) token(id capability.TokenID) (*token, error) {
 	}
 	t := &token{audience: r.Audience, subject: r.Subject, owner: r.Owner, grant: k.cfg.Registry.Origin(id).Grant, holder: len(r.Holders) > 0}
 	t.derived, t.tail, t.budgets = len(r.Actors) > 0, r.Tail, r.Budgets
-	if len(r.Agents) > 0 {
-		t.agent = r.Agents[0]
-	}
+	w := r.Watched()
+	t.agent, t.issuer = w.Agent, w.Issuer
 	k.tokens.put(id, t)
 	return t, nil
 }
@@ -192,7 +191,7 @@ func (k *Keeper) resolve(ctx context.Context, service, audience string, b *repor
 		}
 		if t != nil {
 			u.Subject, u.Agent, u.Owner, u.Grant, u.Holder = t.subject, t.agent, t.owner, t.grant, t.holder || r.Holder
-			u.Lent = t.derived || !t.holder && r.Branch != t.tail
+			u.Issuer, u.Lent = t.issuer, t.derived || !t.holder && r.Branch != t.tail
 			switch capability.Code(u.Code) {
 			case "":
 				u.Spent = t.spent(&u)

@@ -85,6 +85,7 @@ func (a *app) printFindings(p *printer, findings []api.Finding) {
 			action += " instead of " + string(f.Wanted) + ": " + f.Because
 		}
 		p.field(title, f.Detector+": "+agent+" at "+f.Audience)
+		p.field("issued by", f.Issuer)
 		p.field("action", action)
 		p.field("evidence", f.Evidence.Summary)
 		if e := f.Evidence; e.Call != "" {

@@ -81,7 +81,7 @@ func (e *Engine) observe(found []state.Find, settings *api.WatchSettings, u *api
 	if at <= max(0, now-hour) {
 		return found // too old to act on
 	}
-	key := Key{Watched: api.Watched{Subject: u.Subject, Agent: u.Agent, Audience: u.Audience}}
+	key := Key{Watched: api.Watched{Subject: u.Subject, Agent: u.Agent, Audience: u.Audience, Issuer: u.Issuer}}
 	p := e.profiles[key]
 	if key.Unproven = !proven(p, u, at); key.Unproven || p == nil {
 		p = e.profile(key, now)
@@ -167,7 +167,7 @@ func (e *Engine) profile(key Key, now int64) *profile {
 	}
 	// The texts of a use may be parts of its whole batch.
 	w := &key.Watched
-	w.Subject, w.Agent, w.Audience = strings.Clone(w.Subject), strings.Clone(w.Agent), strings.Clone(w.Audience)
+	w.Subject, w.Agent, w.Audience, w.Issuer = strings.Clone(w.Subject), strings.Clone(w.Agent), strings.Clone(w.Audience), strings.Clone(w.Issuer)
 	a := e.audiences[w.Audience]
 	if a == nil {
 		a = &audience{since: math.MaxInt64}

@@ -7,16 +7,21 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/fxamacker/cbor/v2"
 
 	"github.com/writ-dev/writ/authority"
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/authoritytest"
 	"github.com/writ-dev/writ/authority/client"
 	"github.com/writ-dev/writ/authority/grant"
+	"github.com/writ-dev/writ/authority/internal/detect"
 	"github.com/writ-dev/writ/authority/operator"
 	"github.com/writ-dev/writ/authority/replica"
 	"github.com/writ-dev/writ/capability"
@@ -156,6 +161,81 @@ func TestBurningAgentIsSlowed(t *testing.T) {
 	for range 30 {
 		a.gets(t, "readme", 200)
 	}
+}
+
+// An operator that issues in an agent's name stops only its own tokens.
+func TestIssuerCannotFrameAnAgent(t *testing.T) {
+	t.Parallel()
+	ctx, n := t.Context(), authoritytest.Start(t)
+	root, mallory := n.Root(), operator.New(n.Client(n.Mint(t, api.AdminAudience, "mallory", "action issue").Token))
+	defer root.Close()
+	defer mallory.Close()
+	must(0, root.SetDetectors(ctx, api.WatchSettings{SkipTrial: true, Rules: []api.WatchRule{{Action: api.WatchStop}}}))
+	files := n.Replica(t, "files", "corp")
+	honest, double := newAgent(t, root, n.Config, files), newAgent(t, mallory, n.Config, files)
+	before := must(honest.Token(ctx, "corp"))
+	for i := range 8 {
+		double.gets(t, fmt.Sprint("secret", i), 403)
+	}
+	if f := awaitFinding(t, root, 1); f.Action != api.WatchStop || must(root.Token(ctx, before.ID)).Revoked || f.Issuer != "mallory" {
+		t.Fatalf("%+v", f)
+	}
+	n.Mint(t, "corp", "agent-42")
+	if _, err := mallory.Issue(ctx, api.IssueRequest{Audience: "corp", Subject: "agent-42", Owner: "alice", Purpose: "test"}); !errors.Is(err, api.CodePaused) {
+		t.Errorf("another token from the same operator: %v", err)
+	}
+}
+
+// The agent's first week comes from the file of profiles.
+func TestNewRateAndCopiedThroughAGuard(t *testing.T) {
+	t.Parallel()
+	var later atomic.Int64
+	now := func() time.Time { return time.Now().Add(time.Duration(later.Load())) }
+	past := detect.Learned{Calls: 1000, Usual: 20, First: now().AddDate(0, 0, -8).UnixMilli(), Last: now().UnixMilli()}
+	past.Key.Watched, past.Routes.Since = api.Watched{Subject: "agent", Audience: "corp", Issuer: "root"}, 1000
+	n := authoritytest.Start(t, authoritytest.Options{Authority: func(c *authority.Config) {
+		c.Clock, c.Boot = now, func() int64 { return now().UnixNano() }
+		must(0, errors.Join(os.MkdirAll(c.Dir, 0o700), os.WriteFile(filepath.Join(c.Dir, "profiles"), must(cbor.Marshal(past)), 0o600)))
+	}})
+	root, token := n.Root(), n.Mint(t, "corp", "agent")
+	defer root.Close()
+	g := must(guard.New(n.Replica(t, "files", "corp").Verifier(), guard.Clock(now), guard.Logger(slog.New(slog.DiscardHandler))))
+	g.HandleFunc("GET /a", guard.Route{Action: "read", Resource: "a"}, func(http.ResponseWriter, *http.Request) {})
+	h, calls := must(g.Build()), uint64(0)
+	gets := func(from string, want int) {
+		eventually(t, fmt.Sprint(want), func() bool {
+			w, r := httptest.NewRecorder(), httptest.NewRequest("GET", "/a", nil)
+			r.RemoteAddr, r.Header["Authorization"] = from+":1", []string{"Bearer " + token.Token}
+			h.ServeHTTP(w, r)
+			calls++
+			return w.Code == want
+		})
+	}
+	for minute := range 3 {
+		for range 241 { // one of two batches is over the limit
+			gets("192.0.2.1", 200)
+		}
+		if minute > 0 {
+			gets("198.51.100.1", 200)
+		}
+		eventually(t, "the reports", func() bool {
+			left := calls
+			for _, u := range must(root.Uses(t.Context(), operator.UseQuery{Limit: 500})).Uses {
+				left -= u.Count
+			}
+			return left == 0
+		})
+		later.Add(int64(time.Minute))
+	}
+	awaitFinding(t, root, 3)
+	var got []string
+	for _, f := range must(root.Findings(t.Context(), api.FindingQuery{})).Findings {
+		got = append(got, f.Detector)
+	}
+	if fmt.Sprint(got) != "[copied rate new]" {
+		t.Error(got)
+	}
+	gets("198.51.100.1", 401)
 }
 
 // The registry says whether a token was passed on, and when it was revoked.
