@@ -223,6 +223,7 @@ func (a *Authority) issuedBy(c Call, m *minting) error {
 	if id == nil {
 		return err
 	}
+	m.record.IssuerPerson = id.Person
 	if id.Describe(&m.input); m.record.Audience == api.AdminAudience && len(m.record.Grant) == 0 {
 		m.record.Source = r.Admitted() // the policy must see the same person behind the new credential
 	}

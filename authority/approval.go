@@ -3,6 +3,8 @@ package authority
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -40,6 +42,54 @@ func (a *Authority) SignBinding(c Caller, r *api.BindingRequest) (*api.BindingRe
 		return nil, &api.Error{Code: capability.CodeUnknownKey}
 	}
 	return &api.BindingResponse{MAC: minter.BindingMAC(key, r.Binding)}, nil
+}
+
+// ClaimApproval gives an approved call to the first process that asks. Errors: CodeReplayed,
+// CodeRevoked.
+func (a *Authority) ClaimApproval(ctx context.Context, c Call, id capability.TokenID, req *api.ApprovalClaim) error {
+	if err := a.Entitled(c.Caller, req.Audience); err != nil {
+		return err
+	}
+	if req.Nonce == "" {
+		return invalid("nonce: a random text is required")
+	}
+	r, _, err := a.machine.Approval(id, a.now())
+	if err != nil && !errors.Is(err, state.ErrNoApproval) {
+		return serviceError(err)
+	}
+	// Refusals and retries write no log entry.
+	b := &state.ClaimApproval{ID: id, Audience: req.Audience, Call: req.Call, Nonce: sha256.Sum256([]byte(req.Nonce))}
+	if retry, err := b.Check(r); err != nil {
+		return serviceError(err)
+	} else if retry {
+		return nil
+	}
+	_, err = a.proposer.Propose(ctx, &propose.Change{Lane: propose.LaneLease, Header: header(state.KindClaimApproval, c), Body: b})
+	return err
+}
+
+// dropApprovedCall removes the conditions that tie the discharge of an approval to one call. They
+// bind only this hop. They end with request, and those of the policy and of holders follow.
+func dropApprovedCall(in *capability.Inspection) {
+	for i := range in.Discharges {
+		d := &in.Discharges[i]
+		if len(d.Caveats) > 0 && strings.HasPrefix(d.Caveats[0].Condition, "declare "+approval.FactMeaning+" ") {
+			d.Caveats = d.Caveats[1+slices.IndexFunc(d.Caveats, func(c capability.InspectedCaveat) bool { return strings.HasPrefix(c.Condition, "request ") }):]
+		}
+	}
+}
+
+// issuedBudgets returns the budgets in the issued prefix of a verified token.
+func issuedBudgets(in *capability.Inspection, branches []capability.BranchID) (all []state.OwnedBudget) {
+	for i, c := range in.Caveats[:in.Identifier.Issued] {
+		if l, err := parseLimit(c.Condition); err == nil && l.isBudget() {
+			if !l.owned {
+				l.Owner, l.Branch = in.Identifier.ID, branches[i+1]
+			}
+			all = append(all, l.OwnedBudget)
+		}
+	}
+	return all
 }
 
 // isApproval reports whether people discharge the caveat.
@@ -130,7 +180,7 @@ func (a approvalNode) Holder(t *capability.Token) (*approvals.Holder, error) {
 		return nil, &api.Error{Code: capability.CodeRevoked, Detail: "the token was revoked"}
 	default:
 		holder := Call{Caller: Caller{Name: r.Subject, Token: r.ID, Branches: branches, Audience: r.Audience}}
-		return &approvals.Holder{Token: t, Record: r, Key: key, Actor: header(0, holder).Actor}, nil
+		return &approvals.Holder{Token: t, Record: r, Key: key, Actor: header(0, holder).Actor, Budgets: issuedBudgets(in, branches)}, nil
 	}
 }
 

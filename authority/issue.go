@@ -548,6 +548,7 @@ func (a *Authority) prepareDerive(ctx context.Context, c Call, req *api.DeriveRe
 	if err := ownBudgets(in, branches); err != nil {
 		return nil, err
 	}
+	dropApprovedCall(in)
 	conditions, ends, err := inherited(in, true)
 	if err != nil {
 		return nil, err

@@ -3,6 +3,7 @@ package guard
 import (
 	"cmp"
 	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"io"
 	"net/http"
@@ -46,11 +47,22 @@ func (e *endpoint) readInstead(c *call, r *http.Request, cred verify.Credential)
 
 // judge decides on a described call.
 func (e *endpoint) judge(c *call, r *http.Request, cred verify.Credential) error {
-	if c.unapproved == nil {
-		return e.settings.allow(r.Context(), e.verifier, &c.grant, cred, &c.request, e.pattern)
+	if c.unapproved != nil {
+		err := e.precheck(c, r, cred, c.request)
+		return cmp.Or(err, c.unapproved)
 	}
-	err := e.precheck(c, r, cred, c.request)
-	return cmp.Or(err, c.unapproved)
+	if err := e.settings.allow(r.Context(), e.verifier, &c.grant, cred, &c.request, e.pattern); err != nil {
+		return err
+	}
+	if seen, ok := c.grant.verified.Declared(approval.FactMeaning); ok && seen != hex.EncodeToString(c.forApprovers(r).Meaning()) {
+		return &capability.Refusal{Code: capability.CodeRequestMismatch, Detail: "the approvers saw other operations, arguments or header fields"}
+	}
+	return nil
+}
+
+// forApprovers returns the parts of the call that its meaning covers.
+func (c *call) forApprovers(r *http.Request) *approval.Call {
+	return &approval.Call{Operations: c.operations(), Headers: approval.Headers(r.Header)}
 }
 
 // offerApproval adds a binding to the refusal of a call that lacks only an approval. Without a
@@ -79,8 +91,9 @@ func (e *endpoint) binding(c *call, r *http.Request, cred verify.Credential, u *
 	digest := caveats.RequestHash(m)
 	b := approval.Binding{
 		Token: u.Token.ID, Branch: u.Branch, Expires: e.settings.now().Add(approval.Lifetime).Unix(), Unapproved: u.Conditions, Digest: digest[:],
-		Call: approval.Call{Service: e.settings.service, Request: m.Method + " " + m.Authority + m.Target, Operations: c.operations()},
+		Call: *c.forApprovers(r),
 	}
+	b.Meaning, b.Call.Service, b.Call.Request = b.Call.Meaning(), e.settings.service, m.Method+" "+m.Authority+m.Target
 	if b.Call.Version, err = targetVersion(c.request.Context); err != nil {
 		return "", err
 	}

@@ -96,6 +96,13 @@ type ApprovalRevocation struct {
 	Note string `json:"note,omitempty"` // only for the audit log
 }
 
+// ApprovalClaim says that a process of a service is about to serve an approved call.
+type ApprovalClaim struct {
+	Audience string `json:"audience"`
+	Call     int    `json:"call"`  // the number in the discharge, from 1
+	Nonce    string `json:"nonce"` // random; a retry has the same
+}
+
 // BindingRequest asks the authority to sign a binding for a service without keys.
 type BindingRequest struct {
 	Audience   string `json:"audience"`

@@ -34,7 +34,7 @@ type request struct {
 	issued     []capability.InspectedCaveat
 	conditions []string                // of the issued caveats, those that each renewal has again
 	chain      []*state.TokenRecord    // the token and its ancestors
-	known      []*state.ApprovalRecord // of the chain
+	known      []*state.ApprovalRecord // of the token and its grants
 	template   state.ApprovalRecord    // the fields that identify the request, without the condition
 }
 
@@ -44,12 +44,16 @@ func (d *Desk) newRequest(h *Holder) (*request, error) {
 		return nil, err
 	}
 	q := &request{Holder: h, issued: in.Caveats[:in.Identifier.Issued], template: state.ApprovalRecord{Task: h.Record.ID, Subject: h.Record.Subject}}
+	derived := false // the approvers of the ancestors did not see this audience
 	for r := h.Record; r != nil && len(q.chain) < maxAncestors; {
-		known, err := d.records(r.ID)
-		if err != nil {
-			return nil, err
+		if derived = derived || r != h.Record && len(r.Grant) == 0; !derived {
+			known, err := d.records(r.ID)
+			if err != nil {
+				return nil, err
+			}
+			q.known = append(q.known, known...)
 		}
-		if q.chain, q.known = append(q.chain, r), append(q.known, known...); r.Parent == nil {
+		if q.chain = append(q.chain, r); r.Parent == nil {
 			break
 		}
 		if r, err = d.state.Token(r.Parent.Token); err != nil {
@@ -66,13 +70,21 @@ func (d *Desk) newRequest(h *Holder) (*request, error) {
 			q.conditions, q.template.Limits = append(q.conditions, c.Condition), append(q.template.Limits, digest(c.Condition))
 		}
 	}
-	if !grant {
+	if q.template.Budgets = h.Budgets; !grant {
 		if q.template.Audience = h.Record.Audience; len(q.chain) > 1 && len(q.chain[1].Grant) > 0 {
 			q.template.Task = q.chain[1].ID
+			// The next token counts anew, so the token's own counts do not limit the task.
+			q.conditions, q.template.Budgets = slices.DeleteFunc(q.conditions, countsAlone), h.Record.Budgets
 		}
 	}
 	_, q.ends, _ = d.state.Registered(q.template.Task)
 	return q, nil
+}
+
+// countsAlone reports whether a condition is a budget or a rate without an owner.
+func countsAlone(condition string) bool {
+	w := strings.Split(condition, " ")
+	return len(w) == 2 && (w[0] == "max-calls" || w[0] == "max-rate") || len(w) == 3 && w[0] == "max-units"
 }
 
 // bind checks a service's binding, and makes q a request for that call.
@@ -82,14 +94,14 @@ func (q *request) bind(text string, now time.Time) error {
 	}
 	b, err := approval.Read(text, func(encoded []byte) []byte { return minter.BindingMAC(q.Key, encoded) })
 	switch {
-	case err != nil || b.Token != q.Record.ID || b.Branch != q.Token.Branch():
+	case err != nil || len(b.Meaning) != len(b.Digest) || b.Token != q.Record.ID || b.Branch != q.Token.Branch():
 		return refuse(approval.ErrBinding.Error())
 	case now.Unix() >= b.Expires:
 		return refuse("the binding has expired")
 	case b.Call.Version != "" && caveats.ValidateDischarge(versionIs(b)) != nil:
 		return refuse("the version of the target cannot stand in a condition")
 	}
-	q.binding, q.template.Call = b, digest(b.Digest, b.Call.Version, b.Call.Service, operations(&b.Call))
+	q.binding, q.template.Call = b, digest(b.Digest, b.Meaning, b.Call.Version, b.Call.Service, operations(&b.Call))
 	if q.template.Like = digest(b.Call.Service, operations(&b.Call)); b.Call.Omitted > 0 {
 		q.template.Like = q.template.Call // no other call is known to be like it
 	}

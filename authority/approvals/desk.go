@@ -42,10 +42,11 @@ type Node interface {
 
 // Holder is a verified token.
 type Holder struct {
-	Token  *capability.Token
-	Record *state.TokenRecord
-	Actor  state.Actor
-	Key    *capability.RootKey // that minted it
+	Token   *capability.Token
+	Record  *state.TokenRecord
+	Actor   state.Actor
+	Key     *capability.RootKey // that minted it
+	Budgets []state.OwnedBudget // in its issued prefix
 }
 
 // Desk handles approvals. It is safe for concurrent use.

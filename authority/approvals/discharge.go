@@ -83,8 +83,8 @@ func (q *request) answer(r *state.ApprovalRecord) []string {
 	}
 	n := r.Use(q.id)
 	conditions := []string{
+		fmt.Sprintf("declare %s %x", approval.FactMeaning, q.binding.Meaning),
 		fmt.Sprintf("declare approval %s/%d", r.ID, n+1),
-		caveats.Request([32]byte(q.binding.Digest), time.UnixMilli(r.Uses[n].Until)),
 	}
 	if service := "service " + q.binding.Call.Service; caveats.Validate(service) == nil {
 		conditions = append(conditions, service)
@@ -92,7 +92,7 @@ func (q *request) answer(r *state.ApprovalRecord) []string {
 	if q.binding.Call.Version != "" {
 		conditions = append(conditions, versionIs(q.binding))
 	}
-	return conditions
+	return append(conditions, caveats.Request([32]byte(q.binding.Digest), time.UnixMilli(r.Uses[n].Until)))
 }
 
 // assemble replaces the discharges of q's approvals. A condition without an answer gets its

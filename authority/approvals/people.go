@@ -27,7 +27,7 @@ func human(person, subject string) string { return "person " + cmp.Or(person, su
 // Errors: api.CodeNotRequestable.
 func (d *Desk) addPeople(q *request, r *state.ApprovalRecord) error {
 	for _, t := range q.chain {
-		r.Askers, r.Issuer = append(r.Askers, t.Subject, t.IssuedBy), t.IssuedBy
+		r.Askers, r.Issuer = append(r.Askers, t.Subject, t.Owner, t.IssuedBy, human(t.IssuerPerson, t.IssuedBy)), t.IssuedBy
 		id, err := d.node.Identity(t.ID)
 		if err != nil && !errors.Is(err, capability.CodeExpired) {
 			return err
@@ -261,22 +261,18 @@ func (d *Desk) Show(c *Caller, id capability.TokenID) (*api.ApprovalInfo, error)
 	if err != nil || !d.sees(c, d.person(c), r) {
 		return nil, cmp.Or(err, error(errNotFound))
 	}
-	token, err := d.state.Token(info.Token)
-	if err != nil || token == nil {
-		return info, err
-	}
-	for _, o := range token.Budgets {
+	for _, o := range r.Budgets {
 		all, err := d.state.Budgets(o.Owner)
 		if err != nil {
 			return nil, err
 		}
-		if o.Owner != token.ID {
-			info.Budgets = append(info.Budgets, slices.DeleteFunc(all, func(b api.BudgetInfo) bool { return b.Branch != o.Branch })...)
+		if i := slices.IndexFunc(all, func(b api.BudgetInfo) bool { return b.Branch == o.Branch }); i >= 0 {
+			info.Budgets = append(info.Budgets, all[i])
+		} else if r.Status == api.ApprovalPending { // later, the budget may have gone with its owner
+			info.Budgets = append(info.Budgets, api.BudgetInfo{Branch: o.Branch, Unit: o.Unit, Limit: o.Limit, Remaining: o.Limit})
 		}
 	}
-	own, err := d.state.Budgets(token.ID)
-	info.Budgets = append(info.Budgets, own...)
-	return info, err
+	return info, nil
 }
 
 // maxPage is the number of requests in a page.

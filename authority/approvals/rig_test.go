@@ -1,11 +1,13 @@
 package approvals_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"io"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -33,6 +35,10 @@ const trustFile = `person = "employee"
 [role.dev]
 groups = ["corp:staff"]
 conditions = ["for corp resource files/**"]
+[role.minter]
+groups = ["corp:staff"]
+operator = "issuer"
+audiences = ["corp"]
 [approvers.release]
 groups = ["corp:staff"]
 [approvers.board]
@@ -79,6 +85,7 @@ type rig struct {
 	root    *operator.Client
 	key     *pop.Key
 	service string
+	header  http.Header  // more fields of each call
 	version atomic.Int32 // of every file
 	ahead   atomic.Int64 // of the authority's clock, in nanoseconds
 	waiting chan api.ApprovalStatus
@@ -111,6 +118,11 @@ func (r *rig) serve(v guard.Verifier) {
 	g.HandleFunc("POST /files/{name}", guard.Route{Action: "write", Resource: "files/{name}", JSON: true}, ok)
 	g.HandleFunc("POST /copy", guard.Route{Call: func(_ *http.Request, body []byte) (guard.Call, error) {
 		return guard.Call{Action: "read", Resource: []string{"files", "a"}, Body: body, Also: []guard.Call{{Action: "write", Resource: []string{"files", "b"}}}}, nil
+	}}, ok)
+	g.HandleFunc("POST /rpc", guard.Route{Action: "write", ResourceFunc: func(r *http.Request) ([]string, error) {
+		return []string{"files", r.Header.Get("File")}, nil
+	}, ArgumentsFunc: func(r *http.Request) (capability.Fields, error) {
+		return capability.Fields{{Name: "mode", Value: capability.StringValue(r.Header.Get("Mode"))}}, nil
 	}}, ok)
 	s := httptest.NewServer(must(g.Build()))
 	r.t.Cleanup(s.Close)
@@ -182,7 +194,9 @@ func (r *rig) send(c *http.Client, token, call string) (code, binding string) {
 	words := append(strings.SplitN(call, " ", 3), "")
 	req := must(http.NewRequestWithContext(r.t.Context(), words[0], r.service+words[1], io.NopCloser(strings.NewReader(words[2]))))
 	req.Header = http.Header{"Authorization": {"Bearer " + token}, "Content-Type": {"application/json"}}
+	maps.Copy(req.Header, r.header)
 	req.ContentLength = int64(len(words[2]))
+	req.Host = cmp.Or(r.header.Get("Host"), req.Host)
 	resp, err := c.Do(req)
 	if err != nil {
 		return string(capability.CodeOf(err)), ""

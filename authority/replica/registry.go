@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -110,6 +111,20 @@ func (r view) SignBinding(ctx context.Context, id *capability.Identifier, bindin
 		return nil, err
 	}
 	return answer.MAC, nil
+}
+
+// ClaimApproval takes one approved call for this process. Errors: CodeReplayed, CodeRevoked,
+// CodeUnavailable.
+func (r view) ClaimApproval(ctx context.Context, audience string, id capability.TokenID, call int) error {
+	done, err := r.ask(&ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
+	if err := r.client.ClaimApproval(ctx, id, api.ApprovalClaim{Audience: audience, Call: call, Nonce: rand.Text()}); err != nil {
+		return decisive(err)
+	}
+	return nil
 }
 
 const (

@@ -39,6 +39,8 @@ func approvalRoutes() []*route {
 			endpoint: withBody(nil, decideApproval)},
 		{method: post, pattern: "/v1/approvals/{id}/revocation", id: "revokeApproval", summary: "End a request or an approval, and the tokens with its discharges",
 			needs: "revoke approvals", note: orApprover, lane: laneRevocations, params: []param{id}, endpoint: open(revokeApproval)},
+		{method: post, pattern: "/v1/approvals/{id}/calls", id: "claimApproval", summary: "Take an approved call, so that no other process serves it",
+			needs: "lease audiences/AUD/budgets", lane: laneLeases, params: []param{id}, endpoint: withBody(claimAccess, claimApproval)},
 		{method: post, pattern: "/v1/bindings", id: "signBinding", summary: "Sign the description of a refused call, for a service without keys",
 			needs: "verify audiences/AUD", lane: laneLeases, endpoint: withBody(bindingAccess, signBinding)},
 	}
@@ -139,6 +141,21 @@ func revokeApproval(x *exchange, r *api.ApprovalRevocation) (*api.ApprovalStatus
 		return nil, err
 	}
 	return x.s.a.Approvals().Revoke(x.ctx(), c, id, r.Note)
+}
+
+func claimAccess(_ *exchange, r *api.ApprovalClaim) (resources, error) {
+	if err := validAudience(r.Audience); err != nil {
+		return nil, err
+	}
+	return one("audiences", r.Audience, "budgets")
+}
+
+func claimApproval(x *exchange, r *api.ApprovalClaim) (*struct{}, error) {
+	id, err := x.approvalID()
+	if err != nil {
+		return nil, err
+	}
+	return new(struct{}), x.s.a.ClaimApproval(x.ctx(), x.call, id, r)
 }
 
 func bindingAccess(_ *exchange, r *api.BindingRequest) (resources, error) {

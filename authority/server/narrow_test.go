@@ -157,6 +157,7 @@ func TestEveryEndpointIsNarrowed(t *testing.T) {
 		"getApproval":       {"/v1/approvals/" + corp.ID.String(), ""},
 		"decideApproval":    {"/v1/approvals/" + corp.ID.String() + "/decision", `{}`},
 		"revokeApproval":    {"/v1/approvals/" + corp.ID.String() + "/revocation", `{}`},
+		"claimApproval":     {"/v1/approvals/" + corp.ID.String() + "/calls", `{"audience":"corp"}`},
 		"signBinding":       {"", `{"audience":"corp"}`},
 		"pushTrust":         {"", `{"text":""}`},
 		"getTrust":          {},

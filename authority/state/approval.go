@@ -54,6 +54,8 @@ type ApprovalRecord struct {
 	Uses   []ApprovalUse  `cbor:"18,keyasint,omitempty"`
 	// AtConsent says that the grant does not exist yet, and that Task is the person's session.
 	AtConsent bool `cbor:"19,keyasint,omitempty"`
+	// Budgets are those that hold for the whole task. Approvers see how much of each is spent.
+	Budgets []OwnedBudget `cbor:"20,keyasint,omitempty"`
 }
 
 // ApprovalVote is one person's answer.
@@ -66,8 +68,9 @@ type ApprovalVote struct {
 
 // ApprovalUse is the discharge of one call.
 type ApprovalUse struct {
-	Request Digest `cbor:"1,keyasint"` // a retry has the same, and gets the same discharge
-	Until   int64  `cbor:"2,keyasint"` // Unix ms
+	Request Digest `cbor:"1,keyasint"`          // a retry has the same, and gets the same discharge
+	Until   int64  `cbor:"2,keyasint"`          // Unix ms
+	Claim   Digest `cbor:"3,keyasint,omitzero"` // the nonce of the process that serves the call
 }
 
 func (r *ApprovalRecord) key() []byte {
@@ -301,11 +304,41 @@ func (a *applier) useApprovals(h *Header, b *UseApprovals) (*[]*ApprovalRecord, 
 			continue
 		}
 		if r.Calls > 0 {
-			r.Uses = append(r.Uses, ApprovalUse{b.Request, h.now() + dischargeWait.Milliseconds()})
+			r.Uses = append(r.Uses, ApprovalUse{Request: b.Request, Until: h.now() + dischargeWait.Milliseconds()})
 		}
 		a.putApproval(h, r, auditRecord{Action: "approval-use", Detail: b.Summary, Decision: b.Decisions[i]})
 	}
 	return &all, nil
+}
+
+// ClaimApproval gives an approved call to one process of a service.
+type ClaimApproval struct {
+	ID       capability.TokenID `cbor:"1,keyasint"`
+	Audience string             `cbor:"2,keyasint"`
+	Call     int                `cbor:"3,keyasint"` // position among the uses, from 1
+	Nonce    Digest             `cbor:"4,keyasint"`
+}
+
+// Check returns the claim's refusal, or whether it has succeeded before. r may be nil.
+func (b *ClaimApproval) Check(r *ApprovalRecord) (retry bool, err error) {
+	if r == nil || r.Audience != b.Audience || r.Status != api.ApprovalApproved || b.Call < 1 || b.Call > len(r.Uses) {
+		return false, refuse(capability.CodeRevoked, "the approval has ended, or has no such call")
+	}
+	claim := r.Uses[b.Call-1].Claim
+	if claim != (Digest{}) && claim != b.Nonce {
+		return false, refuse(capability.CodeReplayed, "the approved call was served before")
+	}
+	return claim == b.Nonce, nil
+}
+
+func (a *applier) claimApproval(h *Header, b *ClaimApproval) error {
+	r, _ := a.approval(h, b.ID)
+	if retry, err := b.Check(r); retry || err != nil {
+		return err
+	}
+	r.Uses[b.Call-1].Claim = b.Nonce
+	a.putApproval(h, r, auditRecord{Action: "approval-serve"})
+	return nil
 }
 
 // AttachApproval moves an approval from a session to the grant that it was asked for.

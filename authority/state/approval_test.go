@@ -23,7 +23,8 @@ func useOf(id capability.TokenID, request byte) *UseApprovals {
 
 func TestGoldenApprovalCommands(t *testing.T) {
 	id := tokenID(epochStart, "t")
-	bodies := []any{askFor(id, "agent", 0), &DecideApproval{id, "p", true, 2, "n"}, useOf(id, 1), &RevokeApproval{id, "n"}, &AttachApproval{id, id}}
+	bodies := []any{askFor(id, "agent", 0), &DecideApproval{id, "p", true, 2, "n"}, useOf(id, 1), &RevokeApproval{id, "n"}, &AttachApproval{id, id},
+		&ClaimApproval{id, "corp", 1, Digest{1}}}
 	golden(t, "testdata/commands-approvals.txt", numbered(Header{Kind: KindAskApproval, Stamp: epochStart, Actor: system}, len(bodies)), bodies)
 }
 
@@ -42,6 +43,10 @@ func TestApprovalsAreCheckedWhenApplied(t *testing.T) {
 	r.must(KindUseApprovals, useOf(used, 1))
 	r.must(KindUseApprovals, useOf(used, 1))
 	r.refused(api.CodeConflict, KindUseApprovals, useOf(used, 2))
+	r.must(KindClaimApproval, &ClaimApproval{used, "corp", 1, Digest{1}})
+	r.must(KindClaimApproval, &ClaimApproval{used, "corp", 1, Digest{1}})
+	r.refused(capability.CodeReplayed, KindClaimApproval, &ClaimApproval{used, "corp", 1, Digest{2}})
+	r.refused(capability.CodeRevoked, KindClaimApproval, &ClaimApproval{used, "corp", 2, Digest{2}})
 	r.must(KindRevokeApproval, &RevokeApproval{ID: revoked})
 	r.refused(api.CodeConflict, KindUseApprovals, useOf(revoked, 1))
 	r.refused(api.CodeConflict, KindDecideApproval, &DecideApproval{ID: revoked, Person: "carol", Approve: true})

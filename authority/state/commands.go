@@ -61,6 +61,7 @@ const (
 	KindUseApprovals   Kind = 117
 	KindRevokeApproval Kind = 118
 	KindAttachApproval Kind = 119
+	KindClaimApproval  Kind = 120
 
 	// Secrets: 80 to 89.
 	KindPutSecret        Kind = 80
@@ -131,6 +132,7 @@ var kinds = [...]kind{
 	KindUseApprovals:      returns((*applier).useApprovals),
 	KindRevokeApproval:    returns((*applier).revokeApproval),
 	KindAttachApproval:    changes((*applier).attachApproval),
+	KindClaimApproval:     changes((*applier).claimApproval),
 	KindPutSecret:         remembers((*applier).putSecret),
 	KindRemoveSecret:      remembers((*applier).removeSecret),
 	KindTakeTurn:          returns((*applier).takeTurn),

@@ -132,6 +132,8 @@ type TokenRecord struct {
 	Decision []byte `cbor:"34,keyasint,omitempty"` // of the policy: see checkDecision
 	// Approvals are the conditions that people discharge. A grant only passes them on to its tokens.
 	Approvals []string `cbor:"37,keyasint,omitempty"`
+	// IssuerPerson is the person claim of the operator who issued it. That person cannot approve.
+	IssuerPerson string `cbor:"38,keyasint,omitempty"`
 	// Issuer is the parent's Watched().Issuer, in an exchanged or derived token.
 	Issuer string `cbor:"44,keyasint,omitempty"`
 }

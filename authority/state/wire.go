@@ -491,6 +491,9 @@ func (t *TokenRecord) appendTo(b []byte) []byte {
 	if len(t.Approvals) != 0 {
 		m.texts(37, t.Approvals)
 	}
+	if t.IssuerPerson != "" {
+		m.text(38, t.IssuerPerson)
+	}
 	if t.Issuer != "" {
 		m.text(44, t.Issuer)
 	}
@@ -597,6 +600,10 @@ func (t *TokenRecord) readFrom(r *reader) {
 	if f.has(37) {
 		t.Approvals = r.texts()
 		f.some(len(t.Approvals) != 0)
+	}
+	if f.has(38) {
+		t.IssuerPerson = r.text()
+		f.some(t.IssuerPerson != "")
 	}
 	if f.has(44) {
 		t.Issuer = r.text()

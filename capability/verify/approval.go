@@ -2,6 +2,8 @@ package verify
 
 import (
 	"context"
+	"strconv"
+	"strings"
 
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/internal/wire"
@@ -46,4 +48,36 @@ func (u *Unapproved) Sign(ctx context.Context, binding []byte) ([]byte, error) {
 // verifier reports this last, so that people are not asked about a call that would fail anyway.
 func (cl *Clearance) NeedApproval(c Caveat) {
 	cl.unapproved = append(cl.unapproved, string(c.Condition))
+}
+
+// claimApprovals tells the authority that this verifier serves an approved call. Only the first
+// verifier succeeds. The verifier's Budgets need the method ClaimApproval.
+func (v *Verifier) claimApprovals(cl *Clearance) (blocked bool, err error) {
+	g := cl.grant
+	for _, d := range g.declared {
+		if string(g.facts[d.key:d.value]) != "approval" {
+			continue
+		}
+		name, number, _ := strings.Cut(string(g.facts[d.value:d.end]), "/")
+		id, badID := capability.ParseTokenID(name)
+		call, badNumber := strconv.Atoi(number)
+		if badID != nil || badNumber != nil {
+			continue // of a task, or of another discharger
+		}
+		// The guard compares this fact with the call. Two values would hide it from the guard.
+		if _, ok := g.Declared("approved-meaning"); !ok {
+			return blocked, &capability.Refusal{Code: capability.CodeRequestMismatch, Detail: "the approvals are for different calls"}
+		}
+		remote, ok := v.budgets.(interface {
+			ClaimApproval(ctx context.Context, audience string, id capability.TokenID, call int) error
+		})
+		if !ok {
+			return blocked, &capability.Refusal{Code: capability.CodeUnavailable, Detail: "the approval of a call needs an authority that counts it"}
+		}
+		blocked = true
+		if err := remote.ClaimApproval(cl.ctx, string(g.id.Audience), id, call); err != nil {
+			return blocked, err
+		}
+	}
+	return blocked, nil
 }

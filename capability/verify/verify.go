@@ -335,6 +335,13 @@ func (v *Verifier) consume(cl *Clearance, mark int64) (blocked bool, err error) 
 	if err == nil && cl.counts > 0 {
 		blocked, err = v.spend(cl)
 	}
+	if err == nil && cl.bound {
+		var waited bool
+		if waited, err = v.claimApprovals(cl); err != nil && !errors.Is(err, capability.CodeUnavailable) {
+			return true, err // the replay cache keeps the request, so the authority is asked only once
+		}
+		blocked = blocked || waited
+	}
 	if err != nil && taken != 0 {
 		cl.later[StageGiveBack-StageHolder] = taken
 		_, _ = v.checkLater(cl, StageGiveBack)

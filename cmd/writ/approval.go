@@ -197,6 +197,9 @@ func (a *app) printApproval(p *printer, r *api.ApprovalInfo) {
 		field("version", c.Version)
 		field("service", c.Service)
 		field("request", c.Request)
+		for _, h := range c.Headers {
+			field("header", fmt.Sprintf("%s: %q", h.Name, h.Value))
+		}
 		field("body", c.Body)
 		if c.Incomplete {
 			field("warning", fmt.Sprintf("a part of the call is not shown; it has %d more operations, and a body of %d bytes", c.Omitted, c.BodySize))

@@ -25,6 +25,8 @@ const (
 	MaxBinding = 10 << 10
 	// FactVersion is the fact in which a service states the version of a call's target.
 	FactVersion = "version"
+	// FactMeaning is the fact in which the discharge of a call declares Binding.Meaning, in hex.
+	FactMeaning = "approved-meaning"
 )
 
 // Binding is a service's statement about a call that it refused for lack of an approval.
@@ -33,7 +35,8 @@ type Binding struct {
 	Branch     capability.BranchID `json:"branch"`  // of the token as presented
 	Expires    int64               `json:"expires"` // Unix seconds
 	Unapproved []string            `json:"unapproved"`
-	Digest     []byte              `json:"digest"` // caveats.RequestHash
+	Digest     []byte              `json:"digest"`  // caveats.RequestHash
+	Meaning    []byte              `json:"meaning"` // Call.Meaning, before the call was shortened
 	Call       Call                `json:"call"`
 }
 
@@ -42,6 +45,7 @@ type Call struct {
 	Service    string      `json:"service,omitempty"`
 	Request    string      `json:"request"` // method, host and target
 	Operations []Operation `json:"operations"`
+	Headers    []Argument  `json:"headers,omitempty"` // those that are known to change the effect of a call
 	Omitted    int         `json:"omitted,omitempty"` // number of further operations
 	Version    string      `json:"version,omitempty"` // of the target, as a value in a condition
 	Body       string      `json:"body,omitempty"`    // empty if it is not text
@@ -93,15 +97,19 @@ func (c *Call) shorten(most int) {
 	if more := len(c.Operations) - entries; more > 0 {
 		c.Operations, c.Omitted, c.Incomplete = c.Operations[:entries], c.Omitted+more, true
 	}
+	cutList := func(all []Argument) []Argument {
+		if len(all) > entries {
+			all, c.Incomplete = all[:entries], true
+		}
+		for i := range all {
+			cut(&all[i].Name)
+			cut(&all[i].Value)
+		}
+		return all
+	}
+	c.Headers = cutList(c.Headers)
 	for i := range c.Operations {
-		o := &c.Operations[i]
-		if len(o.Arguments) > entries {
-			o.Arguments, c.Incomplete = o.Arguments[:entries], true
-		}
-		for j := range o.Arguments {
-			cut(&o.Arguments[j].Name)
-			cut(&o.Arguments[j].Value)
-		}
+		c.Operations[i].Arguments = cutList(c.Operations[i].Arguments)
 	}
 }
 

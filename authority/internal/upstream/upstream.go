@@ -12,6 +12,7 @@ import (
 
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/client"
+	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/internal/report"
 )
 
@@ -73,6 +74,12 @@ func (c *Client) Report(ctx context.Context, audience string, b *report.Batch) e
 	k := ask("/v1/uses", report.Encoded(body))
 	k.Query = url.Values{"audience": {audience}}
 	_, err = client.Do[struct{}](ctx, c.Client, k)
+	return err
+}
+
+// ClaimApproval takes one approved call.
+func (c *Client) ClaimApproval(ctx context.Context, id capability.TokenID, r api.ApprovalClaim) error {
+	_, err := client.Do[struct{}](ctx, c.Client, change("/v1/approvals/"+id.String()+"/calls", r))
 	return err
 }
 
