@@ -1,12 +1,31 @@
 package broker_test
 
 import (
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/writ-dev/writ/authority/broker"
 	"github.com/writ-dev/writ/authority/broker/brokertest"
 	"github.com/writ-dev/writ/capability/revocation"
 )
+
+func TestPushDuringSignIn(t *testing.T) {
+	e := brokertest.Start(t, "")
+	var redeeming atomic.Bool
+	push := sync.OnceFunc(func() { e.Push("when = { hd = 'corp.example' }") })
+	e.Provider.Now = func() time.Time {
+		if redeeming.Load() {
+			push()
+		}
+		return time.Now()
+	}
+	mallory := e.Browser(claims{"sub": "mallory"})
+	callback := until(mallory, "/", "/callback")
+	redeeming.Store(true)
+	expect(t, mallory.Get(callback.String()), 403, "")
+}
 
 func TestRevocationDuringSignIn(t *testing.T) {
 	e := brokertest.Start(t, "")
