@@ -36,7 +36,9 @@ var refusedFiles = map[string]string{
 	dev + "audiences = ['writ']":           "not writ",
 	dev + "conditions = ['action read']":   "for AUDIENCE",
 	dev + "conditions = ['for x agent y']": "cannot follow for",
-	dev + "audiences = ['github']\nconditions = ['for gihub action read']": "none of the audiences",
+	dev + "audiences = ['github']\nconditions = ['for gihub action read']":                     "none of the audiences",
+	dev + "conditions = ['for x when action pay approved self y']":                             "let the policy require it",
+	dev + "operator = 'admin'\nsecond_factor = false":                                          "always needs a second factor",
 	dev + "operator = 'boss'":                                                                  "operator is",
 	dev + "operator = 'issuer'":                                                                "needs audiences",
 	dev + "operator = 'admin'\nconditions = ['for x action read']":                             "no for conditions",
@@ -82,6 +84,15 @@ func TestTiesArePermanent(t *testing.T) {
 	}
 	if got := strings.Join(f.Ties(), " "); got != "58bdb827b606f4939f1400eb583060a0 a70390d55c7c38903746730477907d83" {
 		t.Error(got)
+	}
+}
+
+func TestPinIgnoresOnlyAFinalSlash(t *testing.T) {
+	first := &Issuer{URL: "https://id.example/a"}
+	for suffix, same := range map[string]bool{"/": true, "//": false, "/b": false} {
+		if next := (&Issuer{URL: first.URL + suffix}); (next.Pin() == first.Pin()) != same {
+			t.Errorf("%s has the pin %q", next.URL, next.Pin())
+		}
 	}
 }
 

@@ -58,8 +58,9 @@ type Issuer struct {
 func (i *Issuer) ofPeople() bool { return i.People || i.IDJAG || i.ClientID != "" }
 
 // Pin returns the settings that give the issuer's subjects their meaning. They never change for
-// a name: a stranger could otherwise become an existing subject.
-func (i *Issuer) Pin() string { return i.URL + " " + i.SubjectClaim }
+// a name: a stranger could otherwise become an existing subject. A final slash can be corrected,
+// because both forms have the same discovery document.
+func (i *Issuer) Pin() string { return strings.TrimSuffix(i.URL, "/") + " " + i.SubjectClaim }
 
 func (i *Issuer) check(_ *File, name string) (err error) {
 	i.Name, i.SubjectClaim, i.GroupsClaim = name, cmp.Or(i.SubjectClaim, "sub"), cmp.Or(i.GroupsClaim, "groups")

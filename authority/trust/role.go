@@ -25,7 +25,7 @@ type Role struct {
 	// the ready ones.
 	Audiences    []string `toml:"audiences"`
 	Conditions   []string `toml:"conditions"`
-	SecondFactor bool     `toml:"second_factor"` // always set for admin
+	SecondFactor *bool    `toml:"second_factor"` // not nil after Parse; always true for admin
 }
 
 // Approver is the role that every person has. Its credential only decides on approvals.
@@ -49,8 +49,13 @@ func (r *Role) check(f *File, name string) (err error) {
 	if r.Name = name; r.Operator == "" && operators[name] != nil {
 		r.Operator = name
 	}
+	if r.SecondFactor == nil {
+		r.SecondFactor = new(r.Operator == "admin")
+	}
 	ready := operators[r.Operator]
 	switch {
+	case r.Operator == "admin" && !*r.SecondFactor:
+		return errors.New("an admin always needs a second factor; if the provider reports it in acr, set the issuer's second_factor_acr")
 	case name == Approver || operators[name] != nil && r.Operator != name:
 		return errors.New("the name is that of a ready role")
 	case r.Operator == "":
@@ -77,7 +82,7 @@ func (r *Role) check(f *File, name string) (err error) {
 			return errors.New("an operator's role has no for conditions; give this role another name")
 		}
 	}
-	r.Conditions, r.SecondFactor = slices.Concat(ready, r.Conditions), r.SecondFactor || r.Operator == "admin"
+	r.Conditions = slices.Concat(ready, r.Conditions)
 	return nil
 }
 
@@ -93,6 +98,9 @@ func CheckLimits(audiences, conditions []string) ([]string, error) {
 			return nil, fmt.Errorf("%.100q: write for AUDIENCE CONDITION", c)
 		}
 		if err := caveats.Validate(c); err != nil {
+			if strings.Contains(c, " approved ") || strings.Contains(c, " attested ") {
+				err = fmt.Errorf("%.100q: a role or a ceiling cannot demand an approval or an attestation; let the policy require it", c)
+			}
 			return nil, err
 		}
 		if err := checkLimit(inner); err != nil {
@@ -138,7 +146,7 @@ func (r *Role) lifetime() time.Duration {
 // is missing, it wraps ErrSecondFactor and a *policy.SignIn.
 func (f *File) RoleFor(id *Identity, asked string, operator bool) (*Role, error) {
 	if asked == Approver && operator && !id.Workload {
-		return &Role{Name: Approver, Operator: Approver, Conditions: []string{"action approve"}}, nil
+		return &Role{Name: Approver, Operator: Approver, Conditions: []string{"action approve"}, SecondFactor: new(false)}, nil
 	}
 	var others []string
 	for _, r := range f.roles {
@@ -178,7 +186,7 @@ func (i *Issuer) secondFactor() *policy.SignIn {
 
 func (f *File) checkSecondFactor(r *Role, id *Identity) error {
 	i := f.Issuers[id.Issuer]
-	if !r.SecondFactor || i.SecondFactor(id) {
+	if !*r.SecondFactor || i.SecondFactor(id) {
 		return nil
 	}
 	return &api.Error{
@@ -231,7 +239,7 @@ func (f *File) tiesOf(id *Identity) (ties []string) {
 }
 
 func (r *Role) tie(member string) string {
-	return tieOf("role", r.Name, member, r.SecondFactor, strings.Join(r.Conditions, "\n"))
+	return tieOf("role", r.Name, member, *r.SecondFactor, strings.Join(r.Conditions, "\n"))
 }
 
 // tieOf hashes facts. Its results are stored, so its form is permanent.
