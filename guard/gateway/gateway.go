@@ -117,6 +117,11 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if name, ok := strings.CutPrefix(r.RequestURI, description.UpstreamsPath); ok && g.upstreams[name] != nil && !g.upstreams[name].ForwardAuth {
 		w.Header().Set(description.AudienceHeader, g.upstreams[name].Audience)
+		if r.Header["Authorization"] == nil { // each run asks for the audience in this way; the guard would report a refused call
+			w.Header().Set("WWW-Authenticate", "Bearer")
+			refuse(w, r, problem(http.StatusUnauthorized, "", ""), "")
+			return
+		}
 		g.upstreams[name].guard.ServeHTTP(w, r)
 		return
 	}
@@ -155,9 +160,9 @@ func refuse(w http.ResponseWriter, r *http.Request, p *routed.Problem, reference
 	_ = json.NewEncoder(w).Encode(struct {
 		Title     string `json:"title"`
 		Status    int    `json:"status"`
-		Code      string `json:"code"`
+		Code      string `json:"code,omitempty"`
 		Reference string `json:"reference,omitempty"`
-		Detail    string `json:"detail"`
+		Detail    string `json:"detail,omitempty"`
 	}{http.StatusText(p.Status), p.Status, p.Code, reference, p.Detail})
 }
 

@@ -11,6 +11,19 @@ import (
 	"github.com/writ-dev/writ/guard/internal/reporting"
 )
 
+func TestAskingForAnAudienceIsNoCall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newRig(t, false, http.NotFound)
+		reports := reporting.Of(x.Verifier)
+		resp := x.open("", "GET !/.well-known/writ/upstreams/api")
+		defer resp.Body.Close()
+		if resp.StatusCode != http.StatusUnauthorized || resp.Header.Get("Writ-Audience") == "" {
+			t.Error(resp.Status, resp.Header)
+		}
+		reports.Want(t)
+	})
+}
+
 func TestVersionsOfWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var answer string
