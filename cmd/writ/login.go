@@ -156,6 +156,9 @@ func (a *app) signIn(cmd *cobra.Command, o *loginOptions, argument string) error
 			a.say(cmd, "%s is set, and wins over this login: unset it", name)
 		}
 	}
+	if a.getenv(client.EnvAddr) != "" && !l.pinnedBy(a.getenv(client.EnvFingerprint)) {
+		a.say(cmd, "%s and %s do not name this authority, so commands ignore this login: unset both", client.EnvAddr, client.EnvFingerprint)
+	}
 	return a.showLogins(cmd, []*login{l})
 }
 
@@ -237,11 +240,15 @@ delete its key. The browser's session has its own button, on the authority's fir
 		Example: "  writ logout",
 		Args:    noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			for _, l := range a.logins() {
+			all := a.logins()
+			for _, l := range all {
 				err = cmp.Or(err, a.logOut(cmd.Context(), l, force))
 			}
 			if err != nil {
 				return err
+			}
+			if len(all) > 0 {
+				a.say(cmd, "signed out")
 			}
 			return a.showLogins(cmd, nil)
 		},

@@ -56,7 +56,7 @@ func (f *loginFlow) call(ctx context.Context, path string, form url.Values, into
 		r.Header.Set(pop.Header, proof)
 	}
 	c := &http.Client{Timeout: loginCallWait, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
-	unreachable := &failure{Code: "unreachable", Hint: "the URL is the authority's public_url, not WRIT_ADDR; the system must trust its certificate"}
+	unreachable := &failure{Code: "unreachable", Hint: "the URL is the authority's public_url, not WRIT_ADDR; the system must trust its certificate (on Linux, SSL_CERT_FILE names a private CA)"}
 	answer, err := c.Do(r)
 	if err != nil {
 		unreachable.Message = lower(err.Error())

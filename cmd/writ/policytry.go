@@ -174,7 +174,7 @@ the program writ-policy.`,
 			slices.SortStableFunc(changes, func(x, y *regoChange) int { return len(y.Decisions) - len(x.Decisions) })
 			err = a.emit(cmd, map[string]any{"requests": tried, "changed": changed, "changes": changes}, func(p *printer) {
 				for _, c := range changes {
-					p.line("%d like %s: %s", len(c.Decisions), c.Decisions[0], c.Example)
+					p.line("%d, for example %s: %s", len(c.Decisions), c.Decisions[0], c.Example)
 					p.line("  was  %s", c.Was)
 					p.line("  now  %s", c.Now)
 				}
