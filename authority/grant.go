@@ -308,12 +308,25 @@ func (a *Authority) copyToRun(m *minting, in *capability.Inspection, parent *sta
 	if err := terms.Check(grant.Audiences, req.Caveats); err != nil {
 		return err
 	}
-	m.record.SetGrant(&state.GrantRecord{Audiences: grant.Audiences, Depth: grant.Depth + 1, ThirdParty: grant.ThirdParty})
+	m.record.SetGrant(&state.GrantRecord{Audiences: runAudiences(grant.Audiences, req.Caveats), Depth: grant.Depth + 1, ThirdParty: grant.ThirdParty})
 	conditions := distinct(append(except(firstParty(in.Caveats), "holder", "branch"), "holder "+req.Holder))
 	if err := addConditions(m, conditions, req.Caveats); err != nil {
 		return err
 	}
 	return a.addThirdParties(m, thirdParties)
+}
+
+// runAudiences leaves out the audiences that a run's conditions exclude, so that the policy does
+// not judge the run by them.
+func runAudiences(granted, conditions []string) []string {
+	var asked capability.Inspection
+	for _, c := range conditions {
+		asked.Caveats = append(asked.Caveats, capability.InspectedCaveat{Condition: c})
+	}
+	if left := slices.DeleteFunc(terms.Audiences(&asked), func(a string) bool { return !slices.Contains(granted, a) }); len(left) > 0 {
+		return left
+	}
+	return granted
 }
 
 // checkHolder accepts exactly one key. The authority reads no client certificates, so a grant
