@@ -277,7 +277,11 @@ func TestManifests(t *testing.T) {
 
 	// The configuration in the pod's environment is valid.
 	c := defaultConfig()
-	env := map[string]string{}
+	var public struct{ Data map[string]string }
+	if err := yaml.Unmarshal(readDeploy(t, "kubernetes/public.yaml"), &public); err != nil || len(public.Data) == 0 {
+		t.Fatalf("public.yaml does not begin with its ConfigMap: %v", err)
+	}
+	env := public.Data
 	for _, e := range objects(container["env"]) {
 		value, _ := e["value"].(string)
 		if value == "" {

@@ -115,6 +115,8 @@ spec:
           image: writ:latest
           imagePullPolicy: IfNotPresent
           command: ["/bin/sh", "/etc/writ-start/start.sh"]
+          envFrom:
+            - configMapRef: {name: writ-public, optional: true} # see public.yaml
           env:
             - name: WRIT_NODE
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -132,6 +134,7 @@ spec:
           ports:
             - {name: api, containerPort: 7480}
             - {name: peers, containerPort: 7481}
+            - {name: public, containerPort: 7482}
             - {name: metrics, containerPort: 9480}
           # A node that recovers a long log answers late, and must not be killed for it.
           startupProbe:
@@ -160,7 +163,13 @@ spec:
             - {name: key, mountPath: /var/lib/writ-key}
             - {name: start, mountPath: /etc/writ-start, readOnly: true}
             - {name: join, mountPath: /etc/writ-join, readOnly: true}
+            - {name: public, mountPath: /etc/writ-public, readOnly: true}
+            - {name: clients, mountPath: /etc/writ-clients, readOnly: true}
       volumes:
+        - name: public
+          secret: {secretName: writ-public, optional: true}
+        - name: clients
+          secret: {secretName: writ-clients, optional: true}
         - name: start
           configMap: {name: writ-start}
         - name: join
