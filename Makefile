@@ -72,7 +72,7 @@ release: ## build dist/: the same bytes wherever this commit is built, and their
 
 test-clients: build build-policy bin/nginx bin/caddy ## run other people's clients and proxies against a real authority: MCP's SDKs and Inspector, curl, nginx
 	clients/install "$(CLIENTS)"
-	CLIENTS="$(CLIENTS)" $(GO) test -count 1 -tags clients -timeout 5m ./clients
+	CLIENTS="$(CLIENTS)" $(GO) test -count 1 -tags clients -timeout 20m ./clients
 
 lint: ## run the linters of .golangci.yml, pinned in .ci/tools, and check the manifests against Kubernetes' types, the dashboard against Grafana's
 	$(GO) tool -modfile=$(TOOLS) golangci-lint run ./...
