@@ -369,7 +369,7 @@ func addConditions(m *minting, inherited, asked []string) error {
 		switch word {
 		case "for":
 			if len(m.record.Grant) == 0 {
-				return &api.Error{Code: api.CodeInvalid, Detail: "a for condition stands only in a grant", Hint: "write the condition without for AUDIENCE"}
+				return &api.Error{Code: api.CodeInvalid, Detail: "only a grant can have the condition for", Hint: "write the condition without for AUDIENCE"}
 			}
 		case "agent":
 			// A derive inherits the caveats that holders added, too. Only the record is trusted.

@@ -204,7 +204,7 @@ func (a *applier) revoke(h *Header, b *revocation.Revocation) (*RevokeResult, er
 		}
 	}
 	if rec.Expires > h.Stamp+2*MaxAdminTTL.Milliseconds() {
-		return nil, refuse(api.CodeInvalid, "nothing lives that long")
+		return nil, refuse(api.CodeInvalid, "the revocation would last longer than any token")
 	}
 	switch kind {
 	case revocation.Subject, revocation.Audience, revocation.Device:
@@ -555,7 +555,7 @@ func (a *applier) revokeDerived(h *Header, e *tokenEntry, reason string) {
 // the end of the last step.
 func (a *applier) reachOn(h *Header, _ *Reach) (*ReachResult, error) {
 	if h.Actor.Name != SystemActor {
-		return nil, refuse(api.CodeInvalid, "only the authority goes on by itself")
+		return nil, refuse(api.CodeInvalid, "only the authority continues a revocation")
 	}
 	if !a.reaching() {
 		return new(ReachResult), nil
