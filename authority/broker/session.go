@@ -119,11 +119,12 @@ func (b *Broker) liveSession(r *http.Request, id capability.TokenID) (*Session, 
 // KnownSession returns the browser's session if it is live as far as this node knows, or nil. It
 // does not wait for a quorum, so the caller must bound the age of the node's state.
 func (b *Broker) KnownSession(r *http.Request) *Session {
-	s := new(Session)
-	if b.OpenCookie(r, sessionCookie, &s.ID) != nil {
+	ids := b.sessions(r)
+	if len(ids) == 0 {
 		return nil
 	}
-	if s, _ = b.complete(s); s == nil || b.provider(s.Person.Issuer) == nil {
+	s, _ := b.complete(&Session{ID: ids[0]})
+	if s == nil || b.provider(s.Person.Issuer) == nil {
 		return nil
 	}
 	return s
