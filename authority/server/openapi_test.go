@@ -149,7 +149,7 @@ func (b *builder) schema(t reflect.Type) object {
 	case t == reflect.TypeFor[capability.BranchID]():
 		return object{"type": "string", "pattern": "^[0-9a-f]{32}$"}
 	case t.String() == "netip.Prefix":
-		return object{"type": "string"}
+		return object{"type": "string", "format": "cidr"}
 	case t.String() == "report.Encoded":
 		return object{"type": "string", "format": "binary"}
 	case t.String() == "time.Time":

@@ -35,6 +35,9 @@ func validate(all map[string]object, schema object, v any) error {
 	if r, ok := schema["$ref"].(string); ok {
 		return validate(all, all[strings.TrimPrefix(r, "#/components/schemas/")], v)
 	}
+	if schema["type"] == nil { // any value
+		return nil
+	}
 	types, _ := schema["type"].([]any)
 	if s, ok := schema["type"].(string); ok {
 		types = []any{s}
@@ -97,6 +100,9 @@ func instance(all map[string]object, schema object, full bool) any {
 	if r, ok := schema["$ref"].(string); ok {
 		return instance(all, all[strings.TrimPrefix(r, "#/components/schemas/")], full)
 	}
+	if schema["type"] == nil { // any value
+		return "x"
+	}
 	typ, ok := schema["type"].(string)
 	if !ok {
 		typ = schema["type"].([]any)[0].(string)
@@ -108,6 +114,8 @@ func instance(all map[string]object, schema object, full bool) any {
 			return schema["enum"].([]any)[0]
 		case schema["pattern"] != nil:
 			return strings.Repeat("0a", 16)
+		case schema["format"] == "cidr":
+			return "192.0.2.0/24"
 		case schema["format"] == "uuid":
 			return "01920000-0000-7000-8000-000000000001"
 		case schema["format"] == "date-time":
@@ -146,12 +154,14 @@ func wireTypes() map[string]reflect.Type {
 		case reflect.Pointer, reflect.Slice, reflect.Map:
 			add(t.Elem())
 		case reflect.Struct:
-			if t.Name() == "" || t == reflect.TypeFor[time.Time]() || types[t.Name()] != nil {
+			if t.Name() == "" || t == reflect.TypeFor[time.Time]() || t.String() == "netip.Prefix" || types[t.Name()] != nil {
 				return
 			}
 			types[t.Name()] = t
-			for i := range t.NumField() {
-				add(t.Field(i).Type)
+			for _, f := range reflect.VisibleFields(t) {
+				if !f.Anonymous {
+					add(f.Type)
+				}
 			}
 		}
 	}
