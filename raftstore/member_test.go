@@ -384,6 +384,8 @@ func TestNodeThatWasAwayDisturbsNobody(t *testing.T) {
 	})
 	leader := m.lead("n1")
 	term := leader.store.Term()
+	propose(t, leader.store, "first")
+	m.caughtUp(leader, "n3") // n3 must know that it is a voter
 	m.isolate("n3", true)
 	deadline := testContext(t)
 	tick := time.NewTicker(time.Millisecond)
