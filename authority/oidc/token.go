@@ -28,6 +28,7 @@ var (
 	ErrKey      = invalid("no key of the issuer signed it")
 	ErrIssuer   = invalid("it names another issuer")
 	ErrAudience = invalid("it is for another audience")
+	ErrEarly    = invalid("it comes too early")
 )
 
 // SecurityEvent is the type of a security event token (RFC 8417). It needs neither sub nor exp.
@@ -201,7 +202,7 @@ func (t *Token) check(issuer string, want Expect, now time.Time) error {
 			return errClaims
 		}
 		if t.Time(claim).After(now.Add(Skew)) {
-			return invalid("its " + claim + " is in the future")
+			return fmt.Errorf("%w: its %s is in the future", ErrEarly, claim)
 		}
 	}
 	switch {

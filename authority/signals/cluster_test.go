@@ -70,7 +70,7 @@ func TestSignalEndsTokens(t *testing.T) {
 	push(sign(object{"aud": "https://another"}), "invalid_audience")
 	push(sign(object{"iss": "https://another"}), "invalid_issuer")
 	push(sign(object{"iat": nil}), "iat")
-	push(sign(object{"iat": then + 86400}), "future")
+	push(sign(object{"iat": then + 86400}), "503")
 	push(sign(object{"events": object{"a": object{}, "b": object{}}}), "one event")
 	if !alice() {
 		t.Fatal("a refused event ended a sign-in")

@@ -107,7 +107,8 @@ func TestSilence(t *testing.T) {
 	})
 }
 
-// The transmitter must repeat an event that is over the rate, or that was not committed.
+// The transmitter must repeat an event that is over the rate, or ahead of the node's clock, or that
+// was not committed.
 func TestIssuersRate(t *testing.T) {
 	p, i, known, errCommit := oidctest.New(t), *corp, false, errors.New("no quorum")
 	i.Signals = &trust.Signals{Audience: "writ", Transmitter: oidc.Issuer{URL: p.URL}}
@@ -129,4 +130,6 @@ func TestIssuersRate(t *testing.T) {
 	expect(503, errRate)
 	known = true
 	expect(202, nil)
+	rc.jwt = oidc.NewVerifier(func() time.Time { return time.Now().Add(-time.Hour) })
+	expect(503, oidc.ErrEarly)
 }

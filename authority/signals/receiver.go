@@ -150,7 +150,7 @@ func (rc *Receiver) verify(r *http.Request, s *trust.Signals) (*oidc.Token, erro
 	t, err := rc.jwt.Verify(r.Context(), s.Transmitter, strings.TrimSpace(string(body)), want)
 	code := "invalid_request"
 	switch {
-	case !errors.Is(err, oidc.ErrInvalid):
+	case !errors.Is(err, oidc.ErrInvalid), errors.Is(err, oidc.ErrEarly): // a wrong clock must not lose a revocation
 		return t, err
 	case errors.Is(err, oidc.ErrKey):
 		code = "invalid_key"
