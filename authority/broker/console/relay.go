@@ -94,6 +94,12 @@ func (l *Relay) Serve(ctx context.Context) error {
 	return nil
 }
 
+// fresh reads both clocks: the monotonic one stops during a suspend, and the other can be set back.
+func (l *Relay) fresh() bool {
+	now := l.now()
+	return max(now.Sub(l.made), now.Round(0).Sub(l.made).Abs()) < linkLife
+}
+
 func same(a, b string) bool { return subtle.ConstantTimeCompare([]byte(a), []byte(b)) == 1 }
 
 var relayRefusal = page.New(`<p role="alert">{{.}}</p>`)
@@ -111,7 +117,7 @@ func (l *Relay) serve(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case !same(r.Host, l.host):
 		http.NotFound(w, r)
-	case r.URL.Path == "/open" && (admitted || same(r.URL.RawQuery, l.ticket) && l.now().Sub(l.made) < linkLife && !l.used.Swap(true)):
+	case r.URL.Path == "/open" && (admitted || same(r.URL.RawQuery, l.ticket) && l.fresh() && !l.used.Swap(true)):
 		http.SetCookie(w, &http.Cookie{Name: relayCookie, Value: l.cookie, Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode})
 		http.Redirect(w, r, home, http.StatusSeeOther)
 	case !admitted:

@@ -45,6 +45,8 @@ func TestRelayAdmitsOneBrowser(t *testing.T) {
 	send(403, "GET", host, "/open?guess", "", "")
 	clock.Store(300)
 	send(403, "GET", host, link.RequestURI(), "", "")
+	clock.Store(-300)
+	send(403, "GET", host, link.RequestURI(), "", "")
 	clock.Store(299)
 	cookie := send(303, "GET", host, link.RequestURI(), "", "")
 	send(403, "GET", host, link.RequestURI(), "", "")
