@@ -76,7 +76,7 @@ func (v *visit) agent() error {
 	if title == "" {
 		return invalid("name a subject or an agent")
 	}
-	t := v.timeline(`"`+title+`"`, both...)
+	t := v.timeline(fmt.Sprintf("%q", title), both...) // a name is ASCII, so this is its JSON
 	if subject != "" && agent != "" {
 		title = agent + " for " + subject
 		t.Events = slices.DeleteFunc(t.Events, func(e event) bool { return e.Record != nil && cmp.Or(append(e.Record.Act, agent)...) != agent })

@@ -250,3 +250,10 @@ func TestAuditSearchHasNoGaps(t *testing.T) {
 func findingOf(e *brokertest.Env) string {
 	return fmt.Sprint(e.Authority.Watch().Findings(api.FindingQuery{}).Findings[0].ID)
 }
+
+func TestTimelineOfANameThatJSONEscapes(t *testing.T) {
+	const name = `CORP\"bot`
+	e := brokertest.Start(t, consoletest.Trust)
+	e.Mint(t, "files", name)
+	expect(t, signIn(t, e, "viewer").Get("/console/agent?subject="+url.QueryEscape(name)), 200, "!Nothing happened")
+}
