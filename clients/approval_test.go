@@ -89,7 +89,7 @@ func TestApprovals(t *testing.T) {
 			}
 		}
 	}
-	sh(`mkdir upstreams data; printf '%s\n' `+chat.URL+` `+webhookSecret+` > webhook`, "")(t)
+	sh(`mkdir upstreams data; printf '%s\n' `+chat.URL+` `+webhookSecret+` 127.0.0.1/32 > webhook`, "")(t)
 	a := start(t)
 	for name, value := range a.env {
 		t.Setenv(name, value)

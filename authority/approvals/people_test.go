@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"net/url"
 	"strings"
 	"sync/atomic"
@@ -153,7 +154,7 @@ func TestWebhookBringsTheLink(t *testing.T) {
 	}))
 	t.Cleanup(chat.Close)
 	r := start(t, func(c *authority.Config) {
-		c.ApprovalWebhook = must(webhook.New(chat.URL, "whsec_"+strings.Repeat("A", 32)))
+		c.ApprovalWebhook = must(webhook.New(chat.URL, "whsec_"+strings.Repeat("A", 32), netip.MustParsePrefix("127.0.0.1/32")))
 	})
 	expect := func(s api.ApprovalStatus) {
 		t.Helper()

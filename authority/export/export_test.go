@@ -275,7 +275,7 @@ func TestWebhookToAnInternalAddress(t *testing.T) {
 		return s.send(t.Context(), one)
 	}
 	for _, host := range []string{"http://127.0.0.1", "https://localhost", "https://[::ffff:127.0.0.1]"} {
-		if err := send(strings.Replace(inner.URL, "http://127.0.0.1", host, 1), "10.0.0.0/8"); !errors.Is(err, errInternal) {
+		if err := send(strings.Replace(inner.URL, "http://127.0.0.1", host, 1), "10.0.0.0/8"); !errors.Is(err, webhook.ErrInternal) {
 			t.Errorf("%s: %v", host, err)
 		}
 	}

@@ -5,19 +5,12 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"net"
 	"net/http"
-	"net/netip"
-	"syscall"
 	"time"
 
 	"github.com/writ-dev/writ/authority/webhook"
-	"github.com/writ-dev/writ/internal/address"
 )
-
-var errInternal = errors.New("the address is internal; name its network in the export's private")
 
 // hook sends each batch as one message.
 type hook struct {
@@ -30,13 +23,7 @@ func newHook(s Settings, cfg *tls.Config) (*hook, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The address is judged after DNS. A proxy would hide it.
-	dialer := &net.Dialer{Timeout: timeout, Control: func(_, to string, _ syscall.RawConn) error {
-		if a, _ := netip.ParseAddrPort(to); !address.Public(a.Addr(), s.Private...) {
-			return errInternal
-		}
-		return nil
-	}}
+	dialer := webhook.Dialer(s.Private) // a proxy would hide the address
 	t := &http.Transport{
 		DialContext: dialer.DialContext, TLSClientConfig: cfg, TLSHandshakeTimeout: timeout, IdleConnTimeout: time.Minute, MaxResponseHeaderBytes: 64 << 10,
 	}

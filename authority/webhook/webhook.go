@@ -12,12 +12,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
+
+	"github.com/writ-dev/writ/internal/address"
 )
 
 const timeout = 10 * time.Second // of one delivery
@@ -30,20 +34,21 @@ type Sender struct {
 	client *http.Client
 }
 
-// New returns a Sender. address is an https URL, or an http URL of a loopback address. secrets has
+// New returns a Sender. target is an https URL, or an http URL of a loopback address. secrets has
 // one or more secrets, separated by white space: "whsec_" and 24 to 64 bytes in base64. Each signs
-// every message, so that a receiver can change its secret without a gap.
-func New(address, secrets string) (*Sender, error) {
-	u, err := url.Parse(address)
+// every message, so that a receiver can change its secret without a gap. The Sender connects to an
+// internal address, also that of a proxy, only if private contains it.
+func New(target, secrets string, private ...netip.Prefix) (*Sender, error) {
+	u, err := url.Parse(target)
 	if err != nil || u.Host == "" {
 		return nil, errors.New("webhook: the URL is malformed")
 	}
 	if a, _ := netip.ParseAddr(u.Hostname()); u.Scheme != "https" && (u.Scheme != "http" || !a.IsLoopback()) {
 		return nil, errors.New("webhook: the URL must begin with https://, unless it has a loopback address")
 	}
-	s := &Sender{url: address, client: &http.Client{
+	s := &Sender{url: target, client: &http.Client{
 		Timeout:       timeout,
-		Transport:     &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10},
+		Transport:     &http.Transport{DialContext: Dialer(private).DialContext, Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 	for secret := range strings.FieldsSeq(secrets) {
@@ -58,6 +63,19 @@ func New(address, secrets string) (*Sender, error) {
 		return nil, errSecret
 	}
 	return s, nil
+}
+
+// ErrInternal refuses a connection.
+var ErrInternal = errors.New("the address is internal; name its network in the export's private, or in the file of approval_webhook")
+
+// Dialer connects only to public addresses and to those in private. It judges the address after DNS.
+func Dialer(private []netip.Prefix) *net.Dialer {
+	return &net.Dialer{Timeout: timeout, Control: func(_, to string, _ syscall.RawConn) error {
+		if a, _ := netip.ParseAddrPort(to); !address.Public(a.Addr(), private...) {
+			return ErrInternal
+		}
+		return nil
+	}}
 }
 
 var errSecret = errors.New("webhook: a secret is whsec_ and then 24 to 64 random bytes in base64")

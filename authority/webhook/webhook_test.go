@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"strings"
 	"testing"
 )
@@ -37,11 +38,25 @@ func TestFailuresKeepTheURLSecret(t *testing.T) {
 			http.Redirect(w, r, "/elsewhere", http.StatusTemporaryRedirect)
 		}
 	}))
-	s, err := New(chat.URL+"/hush", secret)
+	s, err := New(chat.URL+"/hush", secret, netip.MustParsePrefix("127.0.0.1/32"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	failed(s, s.Send(t.Context(), "1", &Message{}))
 	chat.Close()
 	failed(s, s.Send(t.Context(), "1", &Message{}))
+}
+
+func TestInternalAddressIsRefused(t *testing.T) {
+	inner := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer inner.Close()
+	for _, host := range []string{"http://127.0.0.1", "https://localhost"} {
+		s, err := New(strings.Replace(inner.URL, "http://127.0.0.1", host, 1), secret)
+		if err == nil {
+			err = s.Send(t.Context(), "1", &Message{})
+		}
+		if !strings.Contains(fmt.Sprint(err), "is internal") {
+			t.Errorf("%s: %v", host, err)
+		}
+	}
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"os"
 	"strings"
 	"sync"
@@ -41,7 +42,7 @@ func (f approvedFlag) requests() (all []api.ThirdPartyRequest) {
 	return all
 }
 
-// approvalWebhook reads the file with the webhook's URL and secrets. It returns nil if none is set.
+// approvalWebhook reads the file with the webhook's URL, secrets and networks. It returns nil if none is set.
 func (c *config) approvalWebhook() (*webhook.Sender, error) {
 	if c.ApprovalWebhook == "" {
 		return nil, nil
@@ -50,10 +51,19 @@ func (c *config) approvalWebhook() (*webhook.Sender, error) {
 	if err != nil {
 		return nil, fail("approval_webhook", err)
 	}
-	address, secrets, _ := strings.Cut(string(b), "\n")
-	s, err := webhook.New(strings.TrimSpace(address), secrets)
+	address, rest, _ := strings.Cut(string(b), "\n")
+	var secrets string
+	var private []netip.Prefix
+	for field := range strings.FieldsSeq(rest) {
+		if network, err := netip.ParsePrefix(field); err == nil {
+			private = append(private, network)
+		} else {
+			secrets += field + " "
+		}
+	}
+	s, err := webhook.New(strings.TrimSpace(address), secrets, private...)
 	if err != nil {
-		return nil, &failure{Code: "config", Message: "approval_webhook: " + err.Error(), Hint: "the file has the URL in its first line, and a secret in its second"}
+		return nil, &failure{Code: "config", Message: "approval_webhook: " + err.Error(), Hint: "the file has the URL in its first line, then a secret, then any internal networks such as 10.20.0.0/16"}
 	}
 	return s, nil
 }

@@ -54,7 +54,7 @@ var layers = map[string][]string{
 
 	"internal/approval": {"capability", "caveats"},
 	"authority/approve": {"authority/api", "authority/client"},
-	"authority/webhook": {},
+	"authority/webhook": {"internal/address"},
 
 	"authority/internal/keyring": {"capability", "authority"},
 	"authority/internal/datadir": {"capability", "authority", "raftstore"},
