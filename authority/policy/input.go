@@ -162,7 +162,8 @@ func Actions(conditions, audiences []string) []string {
 			if !ok {
 				continue
 			}
-			named := strings.Fields(rest)
+			// A verifier reads "push" as push. No valid name has a quote, a blank or an escape.
+			named := strings.Fields(strings.ReplaceAll(rest, `"`, ""))
 			if limited {
 				named = slices.DeleteFunc(named, func(a string) bool { return !slices.Contains(allowed, a) })
 			}

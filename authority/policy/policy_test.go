@@ -74,6 +74,9 @@ func TestSignIn(t *testing.T) {
 func TestActions(t *testing.T) {
 	for _, c := range [][3]string{
 		{"resource a", "", "*"},
+		{`action read "write"`, "", "read write"},
+		{`action write,action "write"`, "", "write"},
+		{`for a action read push,for a action "push"`, "a", "push"},
 		{"when resource a action read", "", "*"},
 		{"action write read,action list read write", "", "read write"},
 		{"action read,action write,action write", "", ""},
