@@ -42,7 +42,8 @@ type tokenEntry struct {
 	exchanged                 uint32 // tokens and run grants below a grant: see countExchange
 	actor                     uint32 // actorHash of the workload that brought the subject's token; 0: none
 	budgets                   uint16
-	admitted, session         bool // see TokenRecord.Admitted and IsSession
+	admitted                  bool // see TokenRecord.Admitted
+	everybody                 bool // a session or an approver's credential, which any person can get
 	holders, used, grant      bool
 	parentHolders             bool // the record has Parent.Holders
 }
@@ -134,11 +135,14 @@ func (t *tokenIndex) add(r *TokenRecord) {
 		id: r.ID, tail: r.Tail, subject: nameHash(r.Subject), audience: nameHash(r.Audience),
 		notAfter: r.NotAfter, keep: keepUntil(r), epoch: r.Epoch, generation: r.Generation,
 		holders: len(r.Holders) > 0, used: true, grant: len(r.Grant) > 0, issuer: t.issued(issuer),
-		admitted: r.Admitted() != capability.TokenID{}, session: r.IsSession(),
+		admitted: r.Admitted() != capability.TokenID{}, everybody: r.IsSession(),
 		parentHolders: r.Parent != nil && len(r.Parent.Holders) > 0, traits: traitsOf(r),
 	}
-	if ad := r.AsAdmission(); ad != nil && len(ad.Shown) > 1 {
-		e.actor = actorHash(nameHash(ad.Shown[1].Subject))
+	if ad := r.AsAdmission(); ad != nil {
+		e.everybody = e.everybody || ad.Role == "approver" // trust.Approver
+		if len(ad.Shown) > 1 {
+			e.actor = actorHash(nameHash(ad.Shown[1].Subject))
+		}
 	}
 	if e.admitted {
 		t.admitted[e.subject]++

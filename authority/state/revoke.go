@@ -357,7 +357,7 @@ func (m *Machine) Matches(r *revocation.Revocation) (known, credentials bool, er
 			end := min(from+scanned, len(slots))
 			for i := from; i < end; i++ {
 				if e := &slots[i]; e.used && match(e) {
-					known, credentials = true, credentials || e.audience == admin && !e.grant && !e.session
+					known, credentials = true, credentials || e.audience == admin && !e.grant && !e.everybody
 				}
 			}
 			more = end < len(slots)

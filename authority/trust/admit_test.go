@@ -241,6 +241,7 @@ func TestOperators(t *testing.T) {
 	for role, may := range map[string]string{"approver": "", "viewer": "read", "revoker": "read revoke", "issuer": "files", "admin": "read revoke files mail trust"} {
 		credentials[role] = must(r.login(olga, trust.Request{Role: role})).Token
 		must(r.login(alice, trust.Request{Kind: trust.Session}))
+		must(r.login(alice, trust.Request{Role: "approver"})) // must not shield her from a revoker
 		c := r.as(credentials[role])
 		for call, err := range map[string]error{
 			"read":   errOf(c.Agents(ctx, "")),
