@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"strings"
 	"time"
 
 	"github.com/writ-dev/writ/authority/api"
@@ -14,6 +15,7 @@ import (
 	"github.com/writ-dev/writ/authority/internal/keyring"
 	"github.com/writ-dev/writ/authority/internal/peers"
 	"github.com/writ-dev/writ/authority/seal"
+	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/authority/webhook"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/minter"
@@ -226,3 +228,37 @@ func openPeers(cfg Config, identity *seal.Identity, file *peers.File) (*peers.Pe
 		Profile: cfg.Peers.Profile, Dial: cfg.Peers.Dial,
 	}, identity, file)
 }
+
+func header(kind state.Kind, c Call) state.Header {
+	return state.Header{
+		Kind: kind, Request: c.Request, Body: c.Body,
+		Actor: state.Actor{Name: c.Name, Token: c.Token, Branches: c.Branches, Audience: c.Audience, Needs: c.needs()},
+	}
+}
+
+// system is the node itself as a caller.
+func system() Call { return Call{Caller: Caller{Name: state.SystemActor}} }
+
+// unlimited reports whether the caller is the node itself, or has the root token as it was issued.
+func (c *Caller) unlimited() bool {
+	return c.Token == (capability.TokenID{}) && c.Name == state.SystemActor || c.Name == state.RootSubject && len(c.Branches) == 1
+}
+
+// needs returns state.Actor.Needs for the caller.
+func (c *Caller) needs() (needs []string) {
+	if c.Credential == nil {
+		return nil
+	}
+	in, err := c.Credential.Inspect()
+	if err != nil {
+		return []string{""} // no key meets this
+	}
+	for _, condition := range only(firstParty(allCaveats(in)), "holder", "device") {
+		_, names, _ := strings.Cut(condition, " ")
+		needs = append(needs, names)
+	}
+	return distinct(needs)
+}
+
+// bindings returns the holder keys and devices in the caller's credential and its discharges.
+func (c *Caller) bindings() []string { return distinct(strings.Fields(strings.Join(c.needs(), " "))) }

@@ -195,40 +195,6 @@ func (a *Authority) registerJudged(ctx context.Context, l propose.Lane, c Call, 
 	return a.response(value.(*state.TokenRecord), m)
 }
 
-func header(kind state.Kind, c Call) state.Header {
-	return state.Header{
-		Kind: kind, Request: c.Request, Body: c.Body,
-		Actor: state.Actor{Name: c.Name, Token: c.Token, Branches: c.Branches, Audience: c.Audience, Needs: c.needs()},
-	}
-}
-
-// system is the node itself as a caller.
-func system() Call { return Call{Caller: Caller{Name: state.SystemActor}} }
-
-// unlimited reports whether the caller is the node itself, or has the root token as it was issued.
-func (c *Caller) unlimited() bool {
-	return c.Token == (capability.TokenID{}) && c.Name == state.SystemActor || c.Name == state.RootSubject && len(c.Branches) == 1
-}
-
-// needs returns state.Actor.Needs for the caller.
-func (c *Caller) needs() (needs []string) {
-	if c.Credential == nil {
-		return nil
-	}
-	in, err := c.Credential.Inspect()
-	if err != nil {
-		return []string{""} // no key meets this
-	}
-	for _, condition := range only(firstParty(allCaveats(in)), "holder", "device") {
-		_, names, _ := strings.Cut(condition, " ")
-		needs = append(needs, names)
-	}
-	return distinct(needs)
-}
-
-// bindings returns the holder keys and devices in the caller's credential and its discharges.
-func (c *Caller) bindings() []string { return distinct(strings.Fields(strings.Join(c.needs(), " "))) }
-
 // Issue issues a token. The token is committed before it is returned.
 //
 // A token for the audience "writ" carries at least the caveats of the caller's own credential,

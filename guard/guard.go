@@ -149,11 +149,11 @@ func (h *router) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		p.ServeHTTP(w, r)
 		return
 	}
+	withoutOverrides(r.Header)
 	if err := checkTarget(r); err != nil {
 		h.settings.refuse(w, r, err, nil, originOf(h.settings.verifier, "", nil), "", nil)
 		return
 	}
-	withoutOverrides(r.Header)
 	h.mux.ServeHTTP(w, r)
 }
 

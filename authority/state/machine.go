@@ -340,3 +340,76 @@ func sortedKeys[K cmp.Ordered, V any](m map[K]V) []K {
 	slices.Sort(keys)
 	return keys
 }
+
+// earlier returns the earlier result of the same request, if there is one.
+func (a *applier) earlier(h *Header, body any) (any, error) {
+	if h.Request == (capability.TokenID{}) {
+		return nil, nil
+	}
+	switch t := h.Request.Millis(); {
+	case h.Request[6]>>4 != 7 || h.Request[8]>>6 != 2:
+		return nil, refuse(api.CodeInvalid, "the request id is not a UUIDv7")
+	case !h.inWindow() && Revokes(h.Kind):
+		return nil, nil // some clock is wrong, but revoking twice is harmless
+	case t < h.now()-RequestWindow.Milliseconds():
+		return nil, refuse(api.CodeRequestExpired, "the request id is too old to be executed")
+	case t > h.now()+RequestAhead.Milliseconds():
+		return nil, refuse(api.CodeInvalid, "the request id is from the future: check the clock")
+	}
+	conflict := refuse(api.CodeConflict, "the request id was used for another request")
+	if slot, ok := a.tokens.requests[requestKey(h.Actor.Name, h.Request)]; ok {
+		r := a.record(a.tokens.slots[slot].id)
+		switch body.(type) {
+		case *Issue, *JoinService:
+			if r.IssuedBy == h.Actor.Name && r.Request == h.Request && r.Body == h.Body {
+				return r, nil
+			}
+		}
+		return nil, conflict
+	}
+	b := a.w.get(bucketRequests, requestRecordKey(h))
+	if b == nil {
+		return nil, nil
+	}
+	var r requestRecord
+	mustDecode(b, &r)
+	row := kindOf(r.Kind)
+	if r.Kind != h.Kind || r.Body != h.Body || r.Actor != h.Actor.Name || row.result == nil {
+		return nil, conflict
+	}
+	result := row.result()
+	mustDecode(r.Result, result)
+	return result, nil
+}
+
+// remember stores the result of a request. For a token, its own record is enough.
+func (a *applier) remember(h *Header, result any) {
+	if h.Request == (capability.TokenID{}) || kindOf(h.Kind).result == nil || !h.inWindow() {
+		return
+	}
+	a.w.put(bucketRequests, requestRecordKey(h), encoded(&requestRecord{
+		Actor: h.Actor.Name, Body: h.Body, Kind: h.Kind, Result: encoded(result),
+	}))
+}
+
+// isRevoked reports whether a registered token, or any of these points of its chain, is
+// revoked. It does not check holder keys, which are only in the record.
+func (m *memory) isRevoked(e *tokenEntry, branches []capability.BranchID) bool {
+	r, id := &m.revoked, capability.TokenID(e.id)
+	if _, ok := r.tokens[id]; ok {
+		return true
+	}
+	for _, b := range branches {
+		if _, ok := r.branches[branchKeyOf(id, b)]; ok {
+			return true
+		}
+	}
+	if c, ok := r.subjects[e.subject]; ok && id.Millis() <= c.until {
+		return true
+	}
+	if c, ok := r.audiences[e.audience]; ok && id.Millis() <= c.until {
+		return true
+	}
+	_, ok := r.epochs[e.epoch]
+	return ok
+}

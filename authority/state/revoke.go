@@ -105,28 +105,6 @@ func (r *revoked) remove(rec *RevocationRecord) {
 	}
 }
 
-// isRevoked reports whether a registered token, or any of these points of its chain, is
-// revoked. It does not check holder keys, which are only in the record.
-func (m *memory) isRevoked(e *tokenEntry, branches []capability.BranchID) bool {
-	r, id := &m.revoked, capability.TokenID(e.id)
-	if _, ok := r.tokens[id]; ok {
-		return true
-	}
-	for _, b := range branches {
-		if _, ok := r.branches[branchKeyOf(id, b)]; ok {
-			return true
-		}
-	}
-	if c, ok := r.subjects[e.subject]; ok && id.Millis() <= c.until {
-		return true
-	}
-	if c, ok := r.audiences[e.audience]; ok && id.Millis() <= c.until {
-		return true
-	}
-	_, ok := r.epochs[e.epoch]
-	return ok
-}
-
 func (a *applier) holderRevoked(holder string) bool {
 	k, err := capability.ParseHolderKey(holder)
 	if err != nil {

@@ -42,57 +42,6 @@ func Revokes(k Kind) bool {
 	return k == KindRevoke || k == KindReach || k == KindRemoveService || k == KindDisableAgent || k == KindRevokeApproval || k == KindSignal
 }
 
-// earlier returns the earlier result of the same request, if there is one.
-func (a *applier) earlier(h *Header, body any) (any, error) {
-	if h.Request == (capability.TokenID{}) {
-		return nil, nil
-	}
-	switch t := h.Request.Millis(); {
-	case h.Request[6]>>4 != 7 || h.Request[8]>>6 != 2:
-		return nil, refuse(api.CodeInvalid, "the request id is not a UUIDv7")
-	case !h.inWindow() && Revokes(h.Kind):
-		return nil, nil // some clock is wrong, but revoking twice is harmless
-	case t < h.now()-RequestWindow.Milliseconds():
-		return nil, refuse(api.CodeRequestExpired, "the request id is too old to be executed")
-	case t > h.now()+RequestAhead.Milliseconds():
-		return nil, refuse(api.CodeInvalid, "the request id is from the future: check the clock")
-	}
-	conflict := refuse(api.CodeConflict, "the request id was used for another request")
-	if slot, ok := a.tokens.requests[requestKey(h.Actor.Name, h.Request)]; ok {
-		r := a.record(a.tokens.slots[slot].id)
-		switch body.(type) {
-		case *Issue, *JoinService:
-			if r.IssuedBy == h.Actor.Name && r.Request == h.Request && r.Body == h.Body {
-				return r, nil
-			}
-		}
-		return nil, conflict
-	}
-	b := a.w.get(bucketRequests, requestRecordKey(h))
-	if b == nil {
-		return nil, nil
-	}
-	var r requestRecord
-	mustDecode(b, &r)
-	row := kindOf(r.Kind)
-	if r.Kind != h.Kind || r.Body != h.Body || r.Actor != h.Actor.Name || row.result == nil {
-		return nil, conflict
-	}
-	result := row.result()
-	mustDecode(r.Result, result)
-	return result, nil
-}
-
-// remember stores the result of a request. For a token, its own record is enough.
-func (a *applier) remember(h *Header, result any) {
-	if h.Request == (capability.TokenID{}) || kindOf(h.Kind).result == nil || !h.inWindow() {
-		return
-	}
-	a.w.put(bucketRequests, requestRecordKey(h), encoded(&requestRecord{
-		Actor: h.Actor.Name, Body: h.Body, Kind: h.Kind, Result: encoded(result),
-	}))
-}
-
 // TokenRecord is a token's entry in the registry. It also remembers the request that made the
 // token, for retries.
 type TokenRecord struct {

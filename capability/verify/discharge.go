@@ -21,7 +21,7 @@ func (g *Grant) checkDischarges(h *wire.Hasher) capability.Code {
 		return ""
 	}
 	clear(g.discharged[:g.layout.Count])
-	id, _ := parseIdentity(root.ID.Of(g.buf))
+	id, _ := wire.ParseIdentity(root.ID.Of(g.buf))
 	for i := range root.Last {
 		c := &g.layout.Caveats[i]
 		if !c.ThirdParty() {

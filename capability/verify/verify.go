@@ -185,7 +185,7 @@ func (v *Verifier) authenticate(ctx context.Context, g *Grant) error {
 		}
 	}
 	root := g.layout.Root()
-	id, ok := parseIdentity(root.ID.Of(g.buf))
+	id, ok := wire.ParseIdentity(root.ID.Of(g.buf))
 	if !ok || id.Issued > root.Last {
 		return capability.CodeMalformed
 	}
@@ -208,7 +208,7 @@ func (v *Verifier) authenticate(ctx context.Context, g *Grant) error {
 	if err != nil {
 		return err
 	}
-	g.id = id
+	g.id = Identity{id.Epoch, id.Generation, id.ID, id.NotAfter, id.Issued, id.Audience, id.Subject}
 	return nil
 }
 
@@ -454,11 +454,6 @@ func (v *Verifier) check(cl *Clearance, m int, i uint8) error {
 		return &capability.Refusal{Code: cl.code, Caveat: string(c.Condition), Detail: "the checker misused its clearance"}
 	}
 	return nil
-}
-
-func parseIdentity(b []byte) (Identity, bool) {
-	w, ok := wire.ParseIdentity(b)
-	return Identity{w.Epoch, w.Generation, w.ID, w.NotAfter, w.Issued, w.Audience, w.Subject}, ok
 }
 
 // branchAt returns the branch id of a point of the root.
