@@ -17,7 +17,10 @@ import (
 
 // mapRanges lists the functions that may iterate over a map. They sort the result before it is
 // used, or only count or delete.
-var mapRanges = map[string]bool{"sortedKeys": true, "withChildren": true, "expireRevocations": true, "SealedKeys": true, "due": true, "deletable": true}
+var mapRanges = map[string]bool{
+	"sortedKeys": true, "withChildren": true, "expireRevocations": true, "SealedKeys": true, "due": true, "deletable": true,
+	"newSurvey": true, "recount": true, "Impact": true, // queries, which no command calls
+}
 
 // TestNothingButTheCommandDecides checks the rule of this package: no clock, no random numbers,
 // no goroutine, and no iteration over a map where the order could affect the result.
