@@ -101,9 +101,7 @@ func (a *Authority) policyInput(c Call, m *minting) (*policy.Input, error) {
 		in.Kind = policy.KindExchange
 	}
 	in.Request.Actions = policy.Actions(in.Request.Conditions, in.Request.Audiences)
-	if in.Evidence.Holder == "" && len(r.Holders) > 0 {
-		in.Evidence.Holder = r.Holders[0]
-	}
+	in.Evidence.Holder = cmp.Or(in.Evidence.Holder, boundKey(in.Request.Conditions))
 	if err := describeProgram(&in, r); err != nil || m.kind != state.KindExchange {
 		return &in, err
 	}
@@ -120,6 +118,17 @@ func (a *Authority) policyInput(c Call, m *minting) (*policy.Input, error) {
 		}
 	}
 	return &in, err
+}
+
+// boundKey returns a key without which the conditions allow nothing, or "". A list of keys does
+// not count: the caller may own only one of them.
+func boundKey(conditions []string) string {
+	for _, c := range only(conditions, "holder") {
+		if words := strings.Fields(c); len(words) == 2 {
+			return words[1]
+		}
+	}
+	return ""
 }
 
 func thirdPartiesOf(g *state.GrantRecord) (all []api.ThirdPartyRequest, err error) {
@@ -255,7 +264,7 @@ func (a *Authority) describeToken(in *policy.Input, r *state.TokenRecord) error 
 	}
 	in.Caller, in.Request.Audience, in.Request.Subject = r.Subject, r.Audience, r.Subject
 	in.Request.Conditions = append(except(info.Caveats, "third-party"), in.Request.Conditions...)
-	in.Evidence.Holder = cmp.Or(in.Evidence.Holder, cmp.Or(r.Holders...))
+	in.Evidence.Holder = cmp.Or(in.Evidence.Holder, boundKey(in.Request.Conditions))
 	in.Request.Require = r.Approvals
 	if info.Grant != nil {
 		in.Request.Audiences = info.Grant.Audiences

@@ -352,3 +352,15 @@ func TestFailover(t *testing.T) {
 	must(script.Issue(ctx, request("s")))
 	want(t, errOf(script.Issue(ctx, request("no"))), api.CodePolicyDenied, "")
 }
+
+// Any key of a list can use the token, so a list is evidence of none.
+func TestListOfHoldersIsNoEvidence(t *testing.T) {
+	r := start(t)
+	own, other := r.key.HolderKey().String(), must(pop.GenerateKey(pop.Ed25519)).HolderKey().String()
+	for keys, evidence := range map[string]string{own: own, other + " " + own: ""} {
+		must(r.issue("agent", "action read", "holder "+keys))
+		if _, in := r.last(); in.Evidence.Holder != evidence {
+			t.Errorf("holder %s: the evidence is %q", keys, in.Evidence.Holder)
+		}
+	}
+}
