@@ -306,7 +306,7 @@ func (m *Machine) Matches(r *revocation.Revocation) (known, credentials bool, er
 	case revocation.Token, revocation.Branch:
 		m.read(func(mem *memory) {
 			e := mem.tokens.find(r.Token)
-			known, credentials = e != nil || mem.mayMiss(r.Audience), e != nil && e.audience == admin && !e.grant
+			known, credentials = e != nil || mem.mayMiss(r.Audience), e != nil && e.audience == admin && !e.grant && !e.everybody
 		})
 		return known, credentials, nil
 	case revocation.Subject:
@@ -316,7 +316,7 @@ func (m *Machine) Matches(r *revocation.Revocation) (known, credentials bool, er
 	case revocation.Holder, revocation.Device:
 		known = true // any holder may have bound a token to the key, and new devices can appear
 		match = func(e *tokenEntry) bool {
-			if e.audience == admin && !e.grant {
+			if e.audience == admin && !e.grant && !e.everybody {
 				bound = append(bound, e.id)
 			}
 			return false
