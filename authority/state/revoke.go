@@ -296,17 +296,18 @@ func textOfBranch(b capability.BranchID) string {
 const scanned = 1 << 16
 
 // Matches reports whether a revocation matches anything that exists, and whether it ends a
-// credential of the audience writ that is not a grant. It reads no clock: ended tokens count
+// credential of an operator or a service. It reads no clock: ended tokens count
 // until they are deleted.
 func (m *Machine) Matches(r *revocation.Revocation) (known, credentials bool, err error) {
 	admin, subject, audience := nameHash(api.AdminAudience), nameHash(r.Subject), nameHash(r.Audience)
+	privileged := func(e *tokenEntry) bool { return e.audience == admin && !e.grant && !e.everybody }
 	var bound []capability.TokenID // credentials whose caveats may contain a key or a device
 	var match func(*tokenEntry) bool
 	switch r.Kind {
 	case revocation.Token, revocation.Branch:
 		m.read(func(mem *memory) {
 			e := mem.tokens.find(r.Token)
-			known, credentials = e != nil || mem.mayMiss(r.Audience), e != nil && e.audience == admin && !e.grant && !e.everybody
+			known, credentials = e != nil || mem.mayMiss(r.Audience), e != nil && privileged(e)
 		})
 		return known, credentials, nil
 	case revocation.Subject:
@@ -316,7 +317,7 @@ func (m *Machine) Matches(r *revocation.Revocation) (known, credentials bool, er
 	case revocation.Holder, revocation.Device:
 		known = true // any holder may have bound a token to the key, and new devices can appear
 		match = func(e *tokenEntry) bool {
-			if e.audience == admin && !e.grant && !e.everybody {
+			if privileged(e) {
 				bound = append(bound, e.id)
 			}
 			return false
@@ -335,7 +336,7 @@ func (m *Machine) Matches(r *revocation.Revocation) (known, credentials bool, er
 			end := min(from+scanned, len(slots))
 			for i := from; i < end; i++ {
 				if e := &slots[i]; e.used && match(e) {
-					known, credentials = true, credentials || e.audience == admin && !e.grant && !e.everybody
+					known, credentials = true, credentials || privileged(e)
 				}
 			}
 			more = end < len(slots)

@@ -256,6 +256,12 @@ func TestOperators(t *testing.T) {
 			}
 		}
 	}
+	revokeByID := func(role string) error {
+		id := must(r.login(olga, trust.Request{Role: role})).ID
+		return errOf(r.as(credentials["revoker"]).Revoke(ctx, revocation.Revocation{Kind: revocation.Token, Token: id, Reason: "left"}))
+	}
+	must(0, revokeByID("approver"))
+	r.want(revokeByID("admin"), capability.CodeActionDenied)
 	if admin := r.info(must(r.login(olga, trust.Request{Role: "admin", TTL: 9 * time.Hour})).Token); admin.NotAfter.Sub(admin.Issued) > time.Hour {
 		t.Errorf("an admin until %s", admin.NotAfter)
 	}
