@@ -269,8 +269,8 @@ func newLocal(a *app) *cobra.Command {
 		Use:   "start",
 		Short: "start the background process, and say where it is",
 		Long: `Start your own authority and gateway as one background process, unless it runs
-already. writ run, writ secret and writ grant do this themselves where WRIT_ADDR is
-not set. Other commands, such as writ audit, use the process while it runs.
+already. Commands such as writ run, writ secret, writ grant and writ activity do this
+themselves where WRIT_ADDR is not set. writ audit uses the process while it runs.
 
 Its state lasts. It is in WRIT_HOME, which is ~/.local/state/writ unless set. Put your
 own descriptions of upstreams into the directory upstreams there.`,
