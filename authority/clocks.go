@@ -39,7 +39,7 @@ func (a *Authority) askHellos(ctx context.Context, each func(node string, h quor
 
 func (a *Authority) answerHello(_ context.Context, _ string, r *helloRequest) (*quorum.Hello, error) {
 	a.peers.GoOnBeside(r.Beside)
-	return &quorum.Hello{Now: a.steady.wall().UnixNano(), Version: state.Version, Space: int(a.proposer.Space())}, nil
+	return &quorum.Hello{Now: a.steady.Wall().UnixNano(), Version: state.Version, Space: int(a.proposer.Space())}, nil
 }
 
 // mayPropose returns the time for stamps, if this node leads and its clock may be trusted. If
@@ -56,7 +56,7 @@ func (a *Authority) mayPropose(now time.Time) (time.Time, error) {
 			return a.clocks.Now(), err
 		}
 	}
-	return now, a.steady.unsure()
+	return now, a.steady.Unsure()
 }
 
 var errNotLeading = &api.Error{Code: api.CodeNotLeader, Detail: "this node does not lead; nothing was done", Hint: "try another node"}

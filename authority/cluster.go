@@ -76,7 +76,7 @@ func (a *Authority) nodeFile(ctx context.Context, formed bool, identity *seal.Id
 	case err != nil:
 		return nil, err
 	case file == nil && formed:
-		cfg.Clock = a.steady.wall
+		cfg.Clock = a.steady.Wall
 		if file, err = foundCluster(ctx, cfg, identity); err != nil {
 			return nil, err
 		}
@@ -299,7 +299,7 @@ func (a *Authority) keepMembers(ctx context.Context) {
 		if a.store.IsLeader() {
 			a.reconcile(ctx)
 		} else {
-			a.aways.forget()
+			a.absences.Forget()
 		}
 	}
 }
@@ -409,7 +409,7 @@ func (a *Authority) reconcile(ctx context.Context) {
 	servers := make(map[string]raftstore.Member)
 	for _, m := range a.store.Members(ctx) {
 		servers[m.ID] = m
-		a.aways.note(m.ID, m.Err == nil)
+		a.absences.Note(m.ID, m.Err == nil)
 	}
 	for _, r := range a.machine.Members() {
 		if r.State == state.MemberActive && a.machine.SealedKey(state.PurposeWrap+r.ID, 0) == nil {
@@ -693,7 +693,7 @@ func (a *Authority) ClusterStatus(ctx context.Context) *api.ClusterStatus {
 		m, in := servers[r.ID]
 		n := api.NodeStatus{
 			Node: r.ID, State: r.State, Voter: m.Voter, Wanted: r.Voter, Leader: m.Leader, Raft: r.Raft, API: r.API,
-			Joined: millis(r.Joined), Answers: in && m.Err == nil, AwaySeconds: int64(a.aways.of(r.ID).Seconds()), Lag: m.Lag, RoundUs: m.RoundTrip.Microseconds(), DiskFull: m.DiskFull,
+			Joined: millis(r.Joined), Answers: in && m.Err == nil, AwaySeconds: int64(a.absences.Of(r.ID).Seconds()), Lag: m.Lag, RoundUs: m.RoundTrip.Microseconds(), DiskFull: m.DiskFull,
 		}
 		switch {
 		case m.Err != nil:

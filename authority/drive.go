@@ -15,6 +15,10 @@ const (
 	// and the time in which a token may still be in use.
 	expireMargin = 30 * time.Second
 	hashEvery    = 10 * time.Minute
+	// maxLeap is how far a clock may jump ahead of the elapsed time without an operator. It
+	// equals the lifetime of a service's credential: after a longer absence, an operator has to
+	// act anyway.
+	maxLeap = ServiceTTL
 )
 
 // drive does the leader's periodic work: it drops expired records, rotates the master key,
@@ -64,7 +68,7 @@ func (a *Authority) report(what string, err error) {
 func (a *Authority) expire(ctx context.Context) error { return a.expireBy(ctx, a.clocks.Now()) }
 
 func (a *Authority) expireBy(ctx context.Context, now time.Time) error {
-	if settled := a.steady.settled(); settled.Before(now) {
+	if settled := a.steady.Settled(); settled.Before(now) {
 		now = settled // records dropped by a clock that is ahead would not come back
 	}
 	t := now.UnixMilli() - a.machine.Cluster().BoundMillis - expireMargin.Milliseconds()

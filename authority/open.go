@@ -71,11 +71,11 @@ type Authority struct {
 	renewals    unseen // limits services' renewals in the same way
 
 	peers        *peers.Peers   // nil: the node is alone
-	steady       *steadyClock   // its method now is Config.Clock
+	steady       *quorum.Steady // its method Now is Config.Clock
 	clocks       *quorum.Clocks // of the quorum; without peers, only this node's
 	reconcileNow chan struct{}
 	deciding     sync.Mutex // held while an operator's change of a member is made, or refused and undone
-	aways        *aways
+	absences     *peers.Absences
 
 	stop      context.CancelFunc
 	work      sync.WaitGroup
@@ -182,16 +182,16 @@ func Open(ctx context.Context, cfg Config) (_ *Authority, _ *Bootstrapped, err e
 	// Drop the monotonic reading. With it, time.Time.Sub does not see a step of the clock.
 	machine := cfg.Clock
 	wall := func() time.Time { return machine().Round(0) }
-	steady := &steadyClock{wall: wall, boot: cfg.Boot, warn: cfg.Logger.Warn}
-	cfg.Clock = steady.now
+	steady := &quorum.Steady{Wall: wall, Boot: cfg.Boot, MaxLeap: maxLeap, Warn: cfg.Logger.Warn}
+	cfg.Clock = steady.Now
 	a := &Authority{
 		steady: steady,
 		cfg:    cfg, started: cfg.Clock(), nobody: capability.NewRootKey([32]byte{}),
 		recalls: newRecalls(cfg.Boot), reconcileNow: make(chan struct{}, 1),
-		aways: newAways(cfg.Boot),
+		absences: peers.NewAbsences(cfg.Boot),
 	}
 	a.clocks = quorum.NewClocks(quorum.ClocksConfig{
-		Node: cfg.NodeID, Wall: steady.wall, Boot: cfg.Boot,
+		Node: cfg.NodeID, Wall: steady.Wall, Boot: cfg.Boot,
 		Voters: func() []string { return a.store.Status().Voters }, Ask: a.askHellos,
 	})
 	defer func() {
@@ -217,7 +217,7 @@ func Open(ctx context.Context, cfg Config) (_ *Authority, _ *Bootstrapped, err e
 			return nil, nil, err
 		}
 		plain := cfg
-		plain.Clock = steady.wall // clients and peers check certificates by their own clocks
+		plain.Clock = steady.Wall // clients and peers check certificates by their own clocks
 		if a.peers, err = openPeers(plain, identity, file); err != nil {
 			return nil, nil, err
 		}
@@ -384,14 +384,14 @@ func (a *Authority) unseal(identity *seal.Identity) (err error) {
 	if err != nil {
 		return err
 	}
-	a.certs = &keyring.Certificates{Issuer: a.keys.Issuer, Node: a.cfg.NodeID, Hosts: a.cfg.Hosts, Clock: a.steady.wall}
+	a.certs = &keyring.Certificates{Issuer: a.keys.Issuer, Node: a.cfg.NodeID, Hosts: a.cfg.Hosts, Clock: a.steady.Wall}
 	_, err = a.certs.Get(nil)
 	return err
 }
 
 // start starts the node's background work.
 func (a *Authority) start(ctx context.Context) error {
-	a.steady.begin(a.machine.Clock)
+	a.steady.Begin(a.machine.Clock)
 	a.proposer = propose.Start(a.proposing())
 	a.policy = policy.New(policy.Config{
 		Store: a.machine, Dir: a.cfg.Dir, Log: a.cfg.Logger, Lax: a.cfg.LaxPolicy, Program: a.cfg.PolicyProgram,

@@ -66,7 +66,7 @@ func (a *Authority) ResetRoot(ctx context.Context, endOthers bool) (*Bootstrappe
 }
 
 func (a *Authority) resetRoot(ctx context.Context, reason string, endOthers bool) (*Bootstrapped, error) {
-	a.steady.believe()
+	a.steady.Believe()
 	var err error
 	if endOthers {
 		err = a.replaceKeys(ctx, system(), "", reason)

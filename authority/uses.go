@@ -16,7 +16,7 @@ func (a *Authority) startUses(ctx context.Context) (err error) {
 	a.uses, err = uses.Open(uses.Config{
 		Dir: filepath.Join(a.cfg.Dir, "uses"), Keep: a.cfg.KeepUses, MaxBytes: a.cfg.MaxUsesBytes,
 		Node: a.cfg.NodeID, Registry: a.machine, Call: a.store.Call,
-		Now: a.cfg.Clock, Settled: a.steady.settled, Free: a.cfg.Free, Logger: a.cfg.Logger,
+		Now: a.cfg.Clock, Settled: a.steady.Settled, Free: a.cfg.Free, Logger: a.cfg.Logger,
 		CatchUp: func(ctx context.Context) bool { return a.Leads() || a.CatchUp(ctx) },
 		Voters:  func() []string { return a.store.Status().Voters },
 		Members: func() (names []string) {

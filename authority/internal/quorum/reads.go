@@ -1,5 +1,5 @@
 // Package quorum answers two questions for which a node needs the others: whether its state
-// is up to date ([Reads]), and the correct time ([Clocks]).
+// is up to date ([Reads]), and the correct time ([Clocks]). [Steady] checks the node's own clock.
 package quorum
 
 import (
