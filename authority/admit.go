@@ -6,10 +6,8 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/internal/propose"
@@ -32,7 +30,7 @@ func (a *Authority) Admit(ctx context.Context, req *trust.Request) (*api.TokenRe
 	if err != nil {
 		return nil, err
 	}
-	if err := a.mayAdmit(m); err != nil {
+	if err := a.allowances.Admit(m.record.Subject, m.size()); err != nil {
 		return nil, err
 	}
 	t, err := a.register(ctx, propose.LaneIssue, c, m)
@@ -40,17 +38,6 @@ func (a *Authority) Admit(ctx context.Context, req *trust.Request) (*api.TokenRe
 		t.Token = ""
 	}
 	return t, err
-}
-
-// mayAdmit counts an admission against the bytes that its subject may make the authority store.
-func (a *Authority) mayAdmit(m *minting) error {
-	if wait := a.exchanges.take(a.machine.Places(m.record.Subject).Payer, capability.TokenID{}, m.size(), 0, a.cfg.Boot()); wait > 0 {
-		return &api.Error{
-			Code: capability.CodeRateLimited, Status: http.StatusTooManyRequests, RetryAfter: wait + time.Second,
-			Detail: "this subject has asked for too many tokens; nothing was done", Hint: "use each token for longer",
-		}
-	}
-	return nil
 }
 
 // Offer returns the limits that Admit would take from the trust file and the agents. It changes

@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -200,11 +199,7 @@ func (a approvalNode) Judge(ctx context.Context, token capability.TokenID, condi
 
 // Charge implements approvals.Node.
 func (a approvalNode) Charge(token capability.TokenID, size int) error {
-	o := a.machine.Origin(token)
-	if wait := a.asks.take(cmp.Or(o.Grant, token), o.Run, size, 0, a.cfg.Boot()); wait > 0 {
-		return &api.Error{Code: capability.CodeRateLimited, Status: http.StatusTooManyRequests, RetryAfter: wait + time.Second, Detail: "too many calls about approvals"}
-	}
-	return nil
+	return a.allowances.Approval(token, size)
 }
 
 // Propose implements approvals.Node.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/capability"
@@ -64,13 +65,12 @@ func BenchmarkLease(b *testing.B) {
 		b.Fatal(err)
 	}
 	macaroon := parse(b, issued.Token).Bytes()
+	var boot atomic.Int64 // one token stands for many, so its allowance refills with each call
+	a.allowances.Boot = func() int64 { return boot.Add(int64(time.Second / 8)) }
 	b.SetParallelism(callers)
 	b.RunParallel(func(pb *testing.PB) {
 		req := &api.LeaseRequest{Macaroon: macaroon, Want: 8}
 		for pb.Next() {
-			a.leases.mu.Lock()
-			clear(a.leases.full) // one token stands for many
-			a.leases.mu.Unlock()
 			l, err := a.Lease(context.Background(), Call{Caller: root}, req)
 			if err != nil {
 				b.Error(err)

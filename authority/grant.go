@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -153,12 +152,8 @@ func (a *Authority) exchange(ctx context.Context, c Call, from netip.Addr, req *
 	if err := a.machine.CheckPaused(&m.record); err != nil {
 		return nil, serviceError(err)
 	}
-	o := a.machine.Origin(c.Token)
-	if wait := a.exchanges.take(o.Payer, o.Part(), m.size(), 0, a.cfg.Boot()); wait > 0 {
-		return nil, &api.Error{
-			Code: capability.CodeRateLimited, Status: http.StatusTooManyRequests, RetryAfter: wait + time.Second,
-			Detail: "the grant or the run has made too many exchanges; nothing was done", Hint: "use each token for longer, or give busy agents their own grants",
-		}
+	if err := a.allowances.Exchange(c.Token, m.size()); err != nil {
+		return nil, err
 	}
 	if from.IsValid() {
 		m.record.Address = from.WithZone("").String()
@@ -377,4 +372,17 @@ func distinct(conditions []string) (out []string) {
 		}
 	}
 	return out
+}
+
+// recordCost is the size of a token's record in bytes, without its texts.
+const recordCost = 512
+
+// size estimates the bytes of a token's record.
+func (m *minting) size() int {
+	r := &m.record
+	n := recordCost + len(r.Subject) + len(r.Owner) + len(r.Purpose) + len(r.Auditor) + len(r.Agent) + len(r.Grant) + len(r.Admission)
+	for _, c := range words(m.caveats) {
+		n += len(c)
+	}
+	return n
 }

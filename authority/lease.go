@@ -37,7 +37,7 @@ func (a *Authority) Lease(ctx context.Context, c Call, req *api.LeaseRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	if err := a.mayLease(body); err != nil {
+	if err := a.allowances.Lease(body); err != nil {
 		return nil, err
 	}
 	r, err := a.lease(ctx, c, body)

@@ -60,7 +60,7 @@ func (a *Authority) Redeem(ctx context.Context, subject string, code capability.
 		}
 		// With the same body, the state would take a second call for a retry.
 		c.Request = code
-		if err := errors.Join(a.random(c.Body[:]), a.mayAdmit(m)); err != nil {
+		if err := errors.Join(a.random(c.Body[:]), a.allowances.Admit(m.record.Subject, m.size())); err != nil {
 			return nil, err
 		}
 		if t, err := a.register(ctx, propose.LaneIssue, c, m); !errors.Is(err, api.CodeConflict) {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/writ-dev/writ/authority/approvals"
 	"github.com/writ-dev/writ/authority/audit"
+	"github.com/writ-dev/writ/authority/internal/allowance"
 	"github.com/writ-dev/writ/authority/internal/datadir"
 	"github.com/writ-dev/writ/authority/internal/keyring"
 	"github.com/writ-dev/writ/authority/internal/peers"
@@ -62,11 +63,8 @@ type Authority struct {
 	unseen      unseen
 	trust       atomic.Pointer[parsedTrust]
 	approvals   *approvals.Desk
-	asks        allowances // for approvals
-	exchanges   allowances
-	leases      allowances
+	allowances  *allowance.Ledger
 	issuers     issuerVerifiers
-	branches    allowances // that holders revoke; apart, so that no exchange prevents a revocation
 	grants      *verify.Verifier
 	renewals    unseen // limits services' renewals in the same way
 
@@ -397,6 +395,7 @@ func (a *Authority) start(ctx context.Context) error {
 		Store: a.machine, Dir: a.cfg.Dir, Log: a.cfg.Logger, Lax: a.cfg.LaxPolicy, Program: a.cfg.PolicyProgram,
 		HasRoom: func() bool { return a.proposer.Space() == propose.SpaceAll },
 	})
+	a.allowances = &allowance.Ledger{State: a.machine, Boot: a.cfg.Boot}
 	a.approvals = approvals.New(approvalNode{a}, a.machine)
 	a.fresh = quorum.NewReads(quorum.ReadsConfig{
 		Quorum: a.store.ReadIndex, Through: a.machine.Through, Boot: a.cfg.Boot,

@@ -214,7 +214,7 @@ func (a *Authority) RevokeSelf(ctx context.Context, c Call, permitted bool, req 
 	}
 	if body.Kind == revocation.Branch && (!permitted || !a.mayRevokeMore(c, body.Kind)) {
 		err := a.machine.MayRevokeBranch(id.ID, branches)
-		if err == nil && !a.mayRevokeBranch(id.ID, len(in.Caveats)-id.Issued) {
+		if err == nil && !a.allowances.RevokeBranch(id.ID, len(in.Caveats)-id.Issued) {
 			err = api.CodeBranches
 		}
 		if err != nil {

@@ -56,13 +56,14 @@ var layers = map[string][]string{
 	"authority/approve": {"authority/api", "authority/client"},
 	"authority/webhook": {"internal/address"},
 
-	"authority/internal/keyring": {"capability", "authority"},
-	"authority/internal/datadir": {"capability", "authority", "raftstore"},
-	"authority/internal/peers":   {"capability", "authority", "raftstore"},
-	"authority/internal/propose": {"capability", "authority", "raftstore"},
-	"authority/internal/detect":  {"capability", "authority"},
-	"authority/internal/watch":   {"authority"},
-	"authority/internal/quorum":  {"capability", "authority/api"},
+	"authority/internal/keyring":   {"capability", "authority"},
+	"authority/internal/datadir":   {"capability", "authority", "raftstore"},
+	"authority/internal/peers":     {"capability", "authority", "raftstore"},
+	"authority/internal/propose":   {"capability", "authority", "raftstore"},
+	"authority/internal/detect":    {"capability", "authority"},
+	"authority/internal/watch":     {"authority"},
+	"authority/internal/allowance": {"capability", "authority"},
+	"authority/internal/quorum":    {"capability", "authority/api"},
 }
 
 // serviceImports are the packages that a service imports. They must not depend on a package

@@ -1,4 +1,4 @@
-package authority
+package allowance
 
 import (
 	"testing"
@@ -8,7 +8,7 @@ import (
 )
 
 func TestNewRunsBringNoNewAllowance(t *testing.T) {
-	var l allowances
+	var l table
 	grant, taken := capability.TokenID{1}, 0
 	for run := range byte(10) {
 		for l.take(grant, capability.TokenID{2, run}, 1<<20, 0, 0) == 0 {
