@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/rootsocket"
 	"github.com/writ-dev/writ/authority/seal"
 	"github.com/writ-dev/writ/capability"
 )
@@ -23,7 +24,7 @@ func TestRootOfRunningNode(t *testing.T) {
 	b, _ := openNode(t, other)
 	stranger := cfg
 	stranger.KeyFile = other.KeyFile
-	_, err := RunningRoot(t.Context(), stranger.node(), true)
+	_, err := rootsocket.Ask(t.Context(), stranger.node(), true)
 	wantCode(t, err, api.CodeUnauthorized)
 
 	made, err := a.Issue(t.Context(), Call{Caller: root}, &api.IssueRequest{Audience: api.AdminAudience, Subject: "backup", Owner: "o", Purpose: "p"})
@@ -49,7 +50,7 @@ func TestRootOfRunningNode(t *testing.T) {
 	}
 	ca := a.CAFingerprint()
 	for _, endOthers := range []bool{false, true} {
-		text, err := RunningRoot(t.Context(), cfg.node(), endOthers)
+		text, err := rootsocket.Ask(t.Context(), cfg.node(), endOthers)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -79,7 +80,7 @@ func TestRootOfRunningNode(t *testing.T) {
 	wantCode(t, err, api.CodeUnauthorized)
 
 	closeNode(t, b)
-	if _, err := RunningRoot(t.Context(), other.node(), false); !errors.Is(err, ErrNotRunning) {
+	if _, err := rootsocket.Ask(t.Context(), other.node(), false); !errors.Is(err, rootsocket.ErrNotRunning) {
 		t.Errorf("of a node that is stopped: %v", err)
 	}
 }

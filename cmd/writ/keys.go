@@ -14,6 +14,7 @@ import (
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/offline"
 	"github.com/writ-dev/writ/authority/operator"
+	"github.com/writ-dev/writ/authority/rootsocket"
 	"github.com/writ-dev/writ/authority/seal"
 )
 
@@ -175,7 +176,7 @@ const rootEnds = "the root token ends in 30 days: writ keys root, on the machine
 // resetRoot gets a new root token from the running node, or else from the other nodes. A
 // stopped node without peers is started for this.
 func (a *app) resetRoot(ctx context.Context, c *config, endOthers bool) (*authority.Bootstrapped, error) {
-	if root, err := authority.RunningRoot(ctx, c.stoppedNode(a), endOthers); !errors.Is(err, authority.ErrNotRunning) {
+	if root, err := rootsocket.Ask(ctx, c.stoppedNode(a), endOthers); !errors.Is(err, rootsocket.ErrNotRunning) {
 		return root, err
 	}
 	if member, err := offline.IsMember(c.DataDir); err != nil {
