@@ -5,8 +5,6 @@ import (
 	"fmt"
 
 	"github.com/writ-dev/writ/authority/api"
-	"github.com/writ-dev/writ/authority/audit"
-	"github.com/writ-dev/writ/authority/internal/keyring"
 	"github.com/writ-dev/writ/authority/internal/propose"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
@@ -60,28 +58,7 @@ func (a *Authority) replaceKeys(ctx context.Context, c Call, node, reason string
 		Header:  header(state.KindRemoveCompromised, c),
 		Cutoff:  true,
 		First:   true, // a thief who sets keys all the time must not hold it up
-		Compose: func(propose.Time) (any, error) { return a.composeRemoveCompromised(node, reason) },
+		Compose: func(propose.Time) (any, error) { return a.keys.ReplaceAll(node, reason) },
 	})
 	return err
-}
-
-// composeRemoveCompromised draws all keys again. It wraps the new cluster key for the
-// members only, and for no recovery recipient.
-func (a *Authority) composeRemoveCompromised(node, reason string) (*state.RemoveCompromised, error) {
-	cluster := a.machine.Cluster()
-	keys, of := a.machine.SealedState()
-	b := &state.RemoveCompromised{Node: node, Of: of, Incarnation: state.NextIncarnation(cluster.Incarnation, a.cfg.Clock()), Reason: reason}
-	var err error
-	if b.Origin, err = audit.Origin(cluster.ID, b.Incarnation); err != nil {
-		return nil, err
-	}
-	next := keyring.Following(a.machine)
-	for _, k := range keys {
-		if k.Purpose != state.PurposeMaster && k.Purpose != state.PurposeAdmin && k.Purpose != state.PurposeRecovery && !a.machine.StrayWrap(k) {
-			k.Sealed = nil
-			next = append(next, k)
-		}
-	}
-	b.Keys, _, err = a.keys.Renew(b.Incarnation, b.Origin, next)
-	return b, err
 }

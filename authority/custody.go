@@ -19,14 +19,9 @@ import (
 // before.
 func (a *Authority) RotateClusterKey(ctx context.Context, c Call) (uint32, error) {
 	value, err := a.proposer.Propose(ctx, &propose.Change{
-		Header: header(state.KindReseal, c),
-		First:  true,
-		Compose: func(propose.Time) (any, error) {
-			cluster := a.machine.Cluster()
-			keys, of := a.machine.SealedState()
-			keys, _, err := a.keys.Renew(cluster.Incarnation, cluster.Origin, keys)
-			return &state.Reseal{Of: of, Keys: keys}, err
-		},
+		Header:  header(state.KindReseal, c),
+		First:   true,
+		Compose: func(propose.Time) (any, error) { return a.keys.Reseal() },
 	})
 	if err != nil {
 		return 0, err

@@ -43,28 +43,11 @@ func (a *Authority) Keys(ctx context.Context, c Caller, audiences []string) (*ap
 	}
 	set := &api.KeySet{AsOf: a.cursor()}
 	for _, audience := range audiences {
-		generations := []uint32{0}
-		if gens := a.machine.Generations(audience); len(gens) > 0 {
-			generations = generations[:0]
-			for _, g := range gens {
-				generations = append(generations, g.Generation)
-			}
+		keys, err := a.keys.Export(audience)
+		if err != nil {
+			return nil, serviceError(err)
 		}
-		for _, e := range a.machine.Epochs() {
-			for _, g := range generations {
-				until, ok := a.keys.Until(audience, e.Epoch, g)
-				if !ok {
-					continue
-				}
-				secret, err := a.keys.Bytes(audience, e.Epoch, g)
-				if err != nil {
-					return nil, serviceError(err)
-				}
-				set.Keys = append(set.Keys, api.Key{
-					Audience: audience, Epoch: e.Epoch, Generation: g, Secret: secret[:], Until: millis(until),
-				})
-			}
-		}
+		set.Keys = append(set.Keys, keys...)
 	}
 	return set, nil
 }
@@ -111,7 +94,7 @@ func epochInfo(e *state.EpochRecord, now int64, followed bool) api.EpochInfo {
 func (a *Authority) Rotate(ctx context.Context, c Call) (*api.EpochInfo, error) {
 	value, err := a.proposer.Propose(ctx, &propose.Change{
 		Header:  header(state.KindAddEpoch, c),
-		Compose: a.composeEpoch,
+		Compose: func(at propose.Time) (any, error) { return a.keys.NextEpoch(at.Now) },
 	})
 	if err != nil {
 		return nil, err
@@ -119,25 +102,6 @@ func (a *Authority) Rotate(ctx context.Context, c Call) (*api.EpochInfo, error) 
 	info := epochInfo(value.(*state.EpochRecord), a.now(), false)
 	return &info, nil
 }
-
-// composeEpoch creates the master key of the next epoch.
-func (a *Authority) composeEpoch(at propose.Time) (any, error) {
-	epochs := a.machine.Epochs()
-	if len(epochs) == 0 {
-		return nil, &api.Error{Code: capability.CodeUnavailable, Detail: "no cluster has been formed"}
-	}
-	k, err := a.keys.Draw(state.SealedKey{Purpose: state.PurposeMaster, Epoch: epochs[len(epochs)-1].Epoch + 1})
-	if err != nil {
-		return nil, err
-	}
-	bound := a.machine.Cluster().BoundMillis
-	from := at.Now + 2*bound
-	return &state.AddEpoch{Key: k, MintsFrom: from, OldUntil: oldUntil(from, bound)}, nil
-}
-
-// oldUntil returns when keys that stop minting at from also stop verifying: the longest token
-// has ended by then, with a margin of twice the bound.
-func oldUntil(from, bound int64) int64 { return from + state.MaxTTL.Milliseconds() + 2*bound }
 
 // Rekey moves an audience to its next generation, and returns that. To end the previous
 // generation early, revoke the audience once the new one mints.
@@ -148,9 +112,8 @@ func (a *Authority) Rekey(ctx context.Context, c Call, req *api.RekeyRequest) (u
 	value, err := a.proposer.Propose(ctx, &propose.Change{
 		Header: header(state.KindRekey, c),
 		Compose: func(at propose.Time) (any, error) {
-			bound := a.machine.Cluster().BoundMillis
-			from := at.Now + 2*bound
-			return &state.Rekey{Audience: req.Audience, Reason: req.Reason, MintsFrom: from, OldUntil: oldUntil(from, bound)}, nil
+			from, until := a.keys.Handover(at.Now)
+			return &state.Rekey{Audience: req.Audience, Reason: req.Reason, MintsFrom: from, OldUntil: until}, nil
 		},
 	})
 	if err != nil {

@@ -1,6 +1,7 @@
 package keyring
 
 import (
+	"bytes"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -9,12 +10,17 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"math/big"
 	"net"
+	"slices"
 	"sync"
 	"time"
+
+	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/state"
 )
 
 const (
@@ -205,4 +211,78 @@ func (c *Certificates) Get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	}
 	c.current, c.by, c.signed = &tls.Certificate{Certificate: chain, PrivateKey: key}, ca, now
 	return c.current, nil
+}
+
+// TLSConfig returns the server side of TLS 1.3: the node's certificate, followed by that of the
+// cluster CA. A client that resumes a session does not see these certificates, so no session
+// outlasts a change of the CA. pinned identifies the CAs that clients may pin.
+func (c *Certificates) TLSConfig(pinned func() [32]byte) *tls.Config {
+	tickets := new(tls.Config) // has the tickets' keys
+	return &tls.Config{
+		MinVersion:     tls.VersionTLS13,
+		GetCertificate: c.Get,
+		NextProtos:     []string{"h2", "http/1.1"},
+		WrapSession: func(cs tls.ConnectionState, s *tls.SessionState) ([]byte, error) {
+			pins := pinned()
+			s.Extra = append(s.Extra, pins[:])
+			return tickets.EncryptTicket(cs, s)
+		},
+		UnwrapSession: func(ticket []byte, cs tls.ConnectionState) (*tls.SessionState, error) {
+			s, err := tickets.DecryptTicket(ticket, cs)
+			pins := pinned()
+			if s == nil || !slices.ContainsFunc(s.Extra, func(b []byte) bool { return bytes.Equal(b, pins[:]) }) {
+				return nil, err
+			}
+			return s, err
+		},
+	}
+}
+
+// The public half of the CA's key in the state holds the CA's certificate. While clients may
+// still pin the previous CA, two certificates follow it: the new CA signed by the old one, and
+// the old CA. Nodes send all of them, so the chain ends at either CA that a client may pin. The
+// private key of the old CA is deleted.
+
+// DescribeCA returns the fingerprints in the public half of the CA's key.
+func DescribeCA(public []byte) (*api.CAInfo, error) {
+	chain, err := x509.ParseCertificates(public)
+	if err != nil {
+		return nil, err
+	}
+	hexOf := func(c *x509.Certificate) string {
+		sum := sha256.Sum256(c.Raw)
+		return hex.EncodeToString(sum[:])
+	}
+	info := &api.CAInfo{CAFingerprint: hexOf(chain[0]), NotAfter: chain[0].NotAfter}
+	if len(chain) > 1 {
+		info.Retiring = hexOf(chain[len(chain)-1])
+	}
+	return info, nil
+}
+
+// NextCA creates the CA that follows k. The present CA vouches for it, unless atOnce is set.
+func (r *Keyring) NextCA(k state.SealedKey, atOnce bool) (state.SealedKey, error) {
+	before, err := r.Issuer()
+	if err != nil {
+		return k, err
+	}
+	if len(before.Chain) > 1 && !atOnce {
+		return k, &api.Error{Code: api.CodeConflict, Detail: "the CA before the present one is still good", Hint: "retire it first: writ keys ca retire"}
+	}
+	next, err := r.Draw(k)
+	if err != nil || atOnce {
+		return next, err
+	}
+	cross, err := before.Vouch(next.Public)
+	next.Public = slices.Concat(next.Public, cross, before.Chain[0].Raw)
+	return next, err
+}
+
+// RetireCA removes the previous CA from k.
+func RetireCA(k state.SealedKey) (state.SealedKey, error) {
+	chain, err := x509.ParseCertificates(k.Public)
+	if err == nil {
+		k.Public = chain[0].Raw
+	}
+	return k, err
 }

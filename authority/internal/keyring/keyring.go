@@ -399,3 +399,32 @@ func (k keysFor) Key(audience []byte, epoch, generation uint32) *capability.Root
 	key, _ := k.ring.Key(string(audience), epoch, generation)
 	return key
 }
+
+// Export returns the root keys of an audience that verify now or later. They are secrets.
+func (r *Keyring) Export(audience string) (keys []api.Key, _ error) {
+	generations := []uint32{0}
+	if gens := r.cfg.State.Generations(audience); len(gens) > 0 {
+		generations = generations[:0]
+		for _, g := range gens {
+			generations = append(generations, g.Generation)
+		}
+	}
+	for _, e := range r.cfg.State.Epochs() {
+		for _, g := range generations {
+			until, ok := r.Until(audience, e.Epoch, g)
+			if !ok {
+				continue
+			}
+			secret, err := r.Bytes(audience, e.Epoch, g)
+			if err != nil {
+				return nil, err
+			}
+			k := api.Key{Audience: audience, Epoch: e.Epoch, Generation: g, Secret: secret[:]}
+			if until != 0 {
+				k.Until = time.UnixMilli(until).UTC()
+			}
+			keys = append(keys, k)
+		}
+	}
+	return keys, nil
+}
