@@ -528,7 +528,7 @@ func deviceInfo(r *state.DeviceRecord) api.DeviceInfo {
 
 // Devices lists devices by id, after the cursor. A limit of 0 means 100.
 func (a *Authority) Devices(ctx context.Context, cursor string, limit int) (*api.DeviceList, error) {
-	limit, err := pageSize(limit)
+	limit, err := state.PageSize(limit)
 	if err != nil {
 		return nil, err
 	}

@@ -2,7 +2,6 @@ package authority
 
 import (
 	"context"
-	"encoding/hex"
 	"io"
 	"strings"
 	"time"
@@ -33,32 +32,10 @@ func (a *Authority) Backup(ctx context.Context, w io.Writer) error {
 			header.Wraps = append(header.Wraps, k)
 		}
 	}
-	return backup.Write(w, a.cfg.Rand, key, header, a.backupSummary(), func(w io.Writer) error {
+	return backup.Write(w, a.cfg.Rand, key, header, backup.Summarize(a.machine), func(w io.Writer) error {
 		if _, err := a.store.Export(ctx, w); err != nil {
 			return serviceError(err)
 		}
 		return nil
 	})
-}
-
-func (a *Authority) backupSummary() *backup.Summary {
-	counts, fingerprint := a.machine.Counts(), a.CAFingerprint()
-	s := &backup.Summary{
-		Index: a.machine.AppliedIndex(), Tokens: counts.Tokens, Revocations: counts.Revocations, AuditRecords: counts.Audit,
-		CAFingerprint: hex.EncodeToString(fingerprint[:]), Services: []string{},
-	}
-	for _, r := range a.machine.Services() {
-		s.Services = append(s.Services, r.Name)
-	}
-	for _, r := range a.machine.Members() {
-		if r.State == state.MemberActive {
-			s.Members = append(s.Members, r.ID)
-		}
-	}
-	for _, e := range a.machine.Epochs() {
-		if !e.Revoked {
-			s.Epochs = append(s.Epochs, e.Epoch)
-		}
-	}
-	return s
 }

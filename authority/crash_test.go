@@ -188,7 +188,7 @@ func TestKillNine(t *testing.T) {
 	t.Logf("all there: %v", counts)
 	// The audit trail has all of them too, and proves it.
 	callerOf(t, a, root)
-	if err := a.saveCheckpoint(); err != nil {
+	if err := a.audit.SaveCheckpoint(); err != nil {
 		t.Fatal(err)
 	}
 	s, err := a.keys.Signer()

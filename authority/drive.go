@@ -47,7 +47,7 @@ func (a *Authority) drive(ctx context.Context) {
 		}
 		a.report("ending tokens of a clock that was ahead", a.endOverlong(ctx))
 		a.report("rotating the master key", a.rotateIfDue(ctx))
-		a.report("saving a checkpoint", a.saveCheckpoint())
+		a.report("saving a checkpoint", a.audit.SaveCheckpoint())
 		if time.Since(compared) >= hashEvery {
 			compared = time.Now()
 			a.report("comparing states", a.compareHash(ctx))
@@ -126,20 +126,6 @@ func (a *Authority) rotateIfDue(ctx context.Context) error {
 	}
 	_, err := a.Rotate(ctx, system())
 	return err
-}
-
-// saveCheckpoint writes a signed checkpoint beside the files of the audit log. It shows an
-// offline check how much of the log is signed.
-func (a *Authority) saveCheckpoint() error {
-	log, err := a.trail.Log()
-	if err != nil {
-		return err
-	}
-	signed, _, err := a.checkpoint()
-	if err != nil {
-		return err
-	}
-	return log.SaveCheckpoint(signed)
 }
 
 // compareHash makes every node compare its state with this node's.

@@ -423,7 +423,7 @@ func (a *Authority) feedCheckpoint(incarnation uint64, now time.Time) (signedChe
 	if age := now.Sub(newest.signed); age >= 0 && age < signEvery && newest.incarnation == incarnation {
 		return *newest, nil
 	}
-	text, size, err := a.checkpoint()
+	text, size, err := a.audit.Sign()
 	if err != nil {
 		return signedCheckpoint{}, err
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/writ-dev/writ/authority/approvals"
 	"github.com/writ-dev/writ/authority/audit"
 	"github.com/writ-dev/writ/authority/internal/allowance"
+	"github.com/writ-dev/writ/authority/internal/auditread"
 	"github.com/writ-dev/writ/authority/internal/datadir"
 	"github.com/writ-dev/writ/authority/internal/keyring"
 	"github.com/writ-dev/writ/authority/internal/peers"
@@ -44,6 +45,7 @@ type Authority struct {
 	machine  *state.Machine
 	store    *raftstore.Store
 	trail    *audit.Trail
+	audit    *auditread.Reader
 	uses     *uses.Keeper
 	events   Events
 	watch    Watch
@@ -382,6 +384,7 @@ func (a *Authority) unseal(identity *seal.Identity) (err error) {
 	if err != nil {
 		return err
 	}
+	a.audit = &auditread.Reader{Trail: a.trail, Signer: a.keys.Signer, Explain: serviceError}
 	a.certs = &keyring.Certificates{Issuer: a.keys.Issuer, Node: a.cfg.NodeID, Hosts: a.cfg.Hosts, Clock: a.steady.Wall}
 	_, err = a.certs.Get(nil)
 	return err

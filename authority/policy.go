@@ -349,7 +349,7 @@ func (a *Authority) ShowPolicy(version uint64, newest bool) (v *api.PolicyVersio
 
 // Decisions lists this node's last decisions from a cursor on. A limit of 0 means 100.
 func (a *Authority) Decisions(cursor uint64, limit int) (*api.PolicyDecisions, error) {
-	limit, err := pageSize(limit)
+	limit, err := state.PageSize(limit)
 	if err != nil {
 		return nil, err
 	}

@@ -4,28 +4,17 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/writ-dev/writ/authority/api"
-	"github.com/writ-dev/writ/authority/audit"
+	"github.com/writ-dev/writ/authority/internal/auditread"
 	"github.com/writ-dev/writ/authority/internal/propose"
 	"github.com/writ-dev/writ/authority/policy"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/minter"
 )
-
-func pageSize(limit int) (int, error) {
-	if limit == 0 {
-		return state.DefaultPage, nil
-	}
-	if limit < 0 || limit > state.MaxPage {
-		return 0, invalid(fmt.Sprintf("limit: 1 to %d", state.MaxPage))
-	}
-	return limit, nil
-}
 
 func encodeCursor(key string) string { return base64.RawURLEncoding.EncodeToString([]byte(key)) }
 
@@ -125,7 +114,7 @@ type TokenQuery struct {
 
 // Tokens lists tokens, newest first. A page may be short or empty and still have a next page.
 func (a *Authority) Tokens(ctx context.Context, q TokenQuery) (*api.TokenList, error) {
-	limit, err := pageSize(q.Limit)
+	limit, err := state.PageSize(q.Limit)
 	if err != nil {
 		return nil, err
 	}
@@ -154,100 +143,8 @@ func (a *Authority) Tokens(ctx context.Context, q TokenQuery) (*api.TokenList, e
 	return list, nil
 }
 
-// checkpoint returns a signed checkpoint of the audit log.
-func (a *Authority) checkpoint() (signed []byte, size int64, err error) {
-	log, err := a.trail.Log()
-	if err != nil {
-		return nil, 0, err
-	}
-	s, err := a.keys.Signer()
-	if err != nil {
-		return nil, 0, err
-	}
-	if signed, err = log.Checkpoint(s); err != nil {
-		return nil, 0, err
-	}
-	c, err := audit.ReadUnverified(signed)
-	return signed, c.Size, err
-}
-
-// AuditCheckpoint returns a signed checkpoint of the audit log.
-func (a *Authority) AuditCheckpoint(ctx context.Context) (*api.CheckpointResponse, error) {
-	signed, _, err := a.checkpoint()
-	if err != nil {
-		return nil, serviceError(err)
-	}
-	s, err := a.keys.Signer()
-	if err != nil {
-		return nil, serviceError(err)
-	}
-	return &api.CheckpointResponse{Checkpoint: string(signed), VerifierKey: s.VerifierKey()}, nil
-}
-
-const (
-	defaultRecords = 100
-	maxRecords     = 1000
-	maxRecordBytes = 4 << 20 // of one answer
-)
-
-// AuditRecords returns up to limit records (1 to 1000; 0 means 100), beginning with number
-// from.
-func (a *Authority) AuditRecords(ctx context.Context, from int64, limit int) (*api.AuditRecords, error) {
-	if limit == 0 {
-		limit = defaultRecords
-	}
-	if limit < 0 || limit > maxRecords {
-		return nil, invalid(fmt.Sprintf("limit: 1 to %d", maxRecords))
-	}
-	log, err := a.trail.Log()
-	if err != nil {
-		return nil, serviceError(err)
-	}
-	answer := &api.AuditRecords{From: from, Records: [][]byte{}, Size: log.Size()}
-	if from < 0 || from > answer.Size {
-		return nil, serviceError(audit.ErrRange)
-	}
-	bytes := 0
-	for e, err := range log.Records(from, min(answer.Size, from+int64(limit))) {
-		if err != nil {
-			return nil, serviceError(err)
-		}
-		if bytes += len(e.Record); bytes > maxRecordBytes {
-			break
-		}
-		answer.Records = append(answer.Records, e.Record)
-	}
-	return answer, nil
-}
-
-// AuditInclusion proves that the log of this size contains record n.
-func (a *Authority) AuditInclusion(ctx context.Context, size, n int64) (*api.Proof, error) {
-	log, err := a.trail.Log()
-	if err != nil {
-		return nil, serviceError(err)
-	}
-	return proof(log.ProveInclusion(size, n))
-}
-
-// AuditConsistency proves that the log of size newer begins with the log of size older.
-func (a *Authority) AuditConsistency(ctx context.Context, older, newer int64) (*api.Proof, error) {
-	log, err := a.trail.Log()
-	if err != nil {
-		return nil, serviceError(err)
-	}
-	return proof(log.ProveConsistency(older, newer))
-}
-
-func proof(hashes []audit.Hash, err error) (*api.Proof, error) {
-	if err != nil {
-		return nil, serviceError(err)
-	}
-	p := &api.Proof{Hashes: make([][]byte, len(hashes))}
-	for i := range hashes {
-		p.Hashes[i] = hashes[i][:]
-	}
-	return p, nil
-}
+// Audit returns the reader of the node's audit log.
+func (a *Authority) Audit() *auditread.Reader { return a.audit }
 
 // Status returns the node's status.
 func (a *Authority) Status() *api.Status {

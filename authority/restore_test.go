@@ -90,7 +90,7 @@ func TestRestoreLetsNothingComeBack(t *testing.T) {
 		}
 		return r
 	}
-	oldest, err := a.AuditCheckpoint(t.Context())
+	oldest, err := a.Audit().Checkpoint()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,7 +102,7 @@ func TestRestoreLetsNothingComeBack(t *testing.T) {
 	b := takeBackup(t, a)
 	rootText := root.Credential.Text()
 	strange, _ := openNode(t, testConfig(t))
-	foreign, err := strange.AuditCheckpoint(t.Context())
+	foreign, err := strange.Audit().Checkpoint()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -120,7 +120,7 @@ func TestRestoreLetsNothingComeBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	later := issue("action read")
-	newest, err := a.AuditCheckpoint(t.Context())
+	newest, err := a.Audit().Checkpoint()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -209,11 +209,11 @@ func TestRestoreLetsNothingComeBack(t *testing.T) {
 			t.Errorf("the service cannot be added again: %v", err)
 		}
 		// The audit log continues from the newest checkpoint that anyone kept.
-		first, err := n.AuditRecords(t.Context(), 0, 2)
+		first, err := n.Audit().Records(0, 2)
 		if err != nil || string(first.Records[0]) != newest.Checkpoint || !strings.Contains(string(first.Records[1]), "restored from the backup of") {
 			t.Errorf("the new audit log begins with %q, %v", first.Records, err)
 		}
-		checkpoint, err := n.AuditCheckpoint(t.Context())
+		checkpoint, err := n.Audit().Checkpoint()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -268,7 +268,7 @@ type RevocationQuery struct {
 
 // RevocationList lists the revocations in force.
 func (a *Authority) RevocationList(ctx context.Context, q RevocationQuery) (*api.RevocationList, error) {
-	limit, err := pageSize(q.Limit)
+	limit, err := state.PageSize(q.Limit)
 	if err != nil {
 		return nil, err
 	}

@@ -414,14 +414,14 @@ func TestAuditTrail(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	first, err := a.AuditCheckpoint(t.Context())
+	first, err := a.Audit().Checkpoint()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := a.Revoke(t.Context(), Call{Caller: root}, &revocation.Revocation{Kind: revocation.Token, Token: issued.ID, Reason: "leaked"}); err != nil {
 		t.Fatal(err)
 	}
-	second, err := a.AuditCheckpoint(t.Context())
+	second, err := a.Audit().Checkpoint()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -437,20 +437,20 @@ func TestAuditTrail(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := a.AuditConsistency(t.Context(), older.Size, newer.Size)
+	p, err := a.Audit().Consistency(older.Size, newer.Size)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := audit.VerifyConsistency(older, newer, hashes(p)); err != nil {
 		t.Error(err)
 	}
-	records, err := a.AuditRecords(t.Context(), 0, 0)
+	records, err := a.Audit().Records(0, 0)
 	if err != nil || int64(len(records.Records)) != newer.Size {
 		t.Fatal(records, err)
 	}
 	signature := parse(t, issued.Token).Text()
 	for i, r := range records.Records {
-		p, err := a.AuditInclusion(t.Context(), newer.Size, int64(i))
+		p, err := a.Audit().Inclusion(newer.Size, int64(i))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -467,9 +467,9 @@ func TestAuditTrail(t *testing.T) {
 			t.Errorf("the last record has no %s: %s", want, last)
 		}
 	}
-	_, err = a.AuditInclusion(t.Context(), newer.Size, newer.Size)
+	_, err = a.Audit().Inclusion(newer.Size, newer.Size)
 	wantCode(t, err, api.CodeNotFound)
-	_, err = a.AuditRecords(t.Context(), -1, 0)
+	_, err = a.Audit().Records(-1, 0)
 	wantCode(t, err, api.CodeNotFound)
 }
 

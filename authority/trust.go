@@ -114,7 +114,7 @@ func (a *Authority) Agent(name string) (*api.RegisteredAgent, error) {
 
 // Agents lists the registered agents. limit is 1 to 500; 0: 100.
 func (a *Authority) Agents(cursor string, limit int) (*api.AgentList, error) {
-	limit, err := pageSize(limit)
+	limit, err := state.PageSize(limit)
 	if err != nil {
 		return nil, err
 	}

@@ -376,7 +376,7 @@ func TestJoinBySnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	of := func(n *authoritytest.ClusterNode) *api.AuditRecords {
-		r, err := n.Authority.AuditRecords(t.Context(), 0, 1000)
+		r, err := n.Authority.Audit().Records(0, 1000)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -13,6 +13,7 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -60,6 +61,33 @@ type Summary struct {
 	Epochs        []uint32 `json:"epochs"` // epochs with a key that verifies tokens
 	AuditRecords  int64    `json:"audit_records"`
 	CAFingerprint string   `json:"ca_fingerprint"` // SHA-256 of the CA certificate, in hex; clients pin it
+}
+
+// Summarize describes a state.
+func Summarize(m *state.Machine) *Summary {
+	var fingerprint [32]byte
+	if ca := m.SealedKey(state.PurposeCA, 1); ca != nil {
+		fingerprint = keyring.Fingerprint(ca.Public)
+	}
+	counts := m.Counts()
+	s := &Summary{
+		Index: m.AppliedIndex(), Tokens: counts.Tokens, Revocations: counts.Revocations, AuditRecords: counts.Audit,
+		CAFingerprint: hex.EncodeToString(fingerprint[:]), Services: []string{},
+	}
+	for _, r := range m.Services() {
+		s.Services = append(s.Services, r.Name)
+	}
+	for _, r := range m.Members() {
+		if r.State == state.MemberActive {
+			s.Members = append(s.Members, r.ID)
+		}
+	}
+	for _, e := range m.Epochs() {
+		if !e.Revoked {
+			s.Epochs = append(s.Epochs, e.Epoch)
+		}
+	}
+	return s
 }
 
 // Write writes a backup. key is the cluster key that h.Wraps contains, and export writes the

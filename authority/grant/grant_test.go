@@ -244,7 +244,7 @@ func TestProgramIsRecorded(t *testing.T) {
 			t.Errorf("%+v from %s", info.Agent, info.Address)
 		}
 	}
-	records := must(r.Authority.AuditRecords(t.Context(), 0, 0)).Records
+	records := must(r.Authority.Audit().Records(0, 0)).Records
 	if !slices.ContainsFunc(records, func(b []byte) bool {
 		return strings.Contains(string(b), `"action":"exchange","actor":"agent","actor_audience":"a grant"`) &&
 			strings.Contains(string(b), "apple:T/I") && strings.Contains(string(b), `"address":"127.0.0.1"`)

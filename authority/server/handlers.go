@@ -404,7 +404,7 @@ func renew(x *exchange, _ *struct{}) (*api.CredentialResponse, error) {
 func listDischargers(x *exchange) (*api.DischargerList, error) { return x.s.a.Dischargers(), nil }
 
 func auditCheckpoint(x *exchange) (*api.CheckpointResponse, error) {
-	return x.s.a.AuditCheckpoint(x.ctx())
+	return x.s.a.Audit().Checkpoint()
 }
 
 func auditRecords(x *exchange) (*api.AuditRecords, error) {
@@ -416,7 +416,7 @@ func auditRecords(x *exchange) (*api.AuditRecords, error) {
 	if err != nil {
 		return nil, err
 	}
-	return x.s.a.AuditRecords(x.ctx(), int64(from), n)
+	return x.s.a.Audit().Records(int64(from), n)
 }
 
 func (x *exchange) two(a, b string) (int64, int64, error) {
@@ -433,7 +433,7 @@ func auditInclusion(x *exchange) (*api.Proof, error) {
 	if err != nil {
 		return nil, err
 	}
-	return x.s.a.AuditInclusion(x.ctx(), size, n)
+	return x.s.a.Audit().Inclusion(size, n)
 }
 
 func auditConsistency(x *exchange) (*api.Proof, error) {
@@ -441,7 +441,7 @@ func auditConsistency(x *exchange) (*api.Proof, error) {
 	if err != nil {
 		return nil, err
 	}
-	return x.s.a.AuditConsistency(x.ctx(), older, newer)
+	return x.s.a.Audit().Consistency(older, newer)
 }
 
 func status(x *exchange) (*api.Status, error) { return x.s.a.Status(), nil }

@@ -139,7 +139,7 @@ func TestRequestIDUnlocksNoAnswer(t *testing.T) {
 		t.Fatalf("a repeated join: %d, %d", first.status, again.status)
 	}
 	r.refused(join("wrong"), 401, api.CodeUnauthorized) // a conflict would have been a log entry
-	for _, record := range sure(r.Authority.AuditRecords(t.Context(), 0, 100)).Records {
+	for _, record := range sure(r.Authority.Audit().Records(0, 100)).Records {
 		if bytes.Contains(record, []byte(id)) {
 			t.Error("with the audit log, a spent join secret gets the credential again")
 		}

@@ -102,5 +102,5 @@ func searchAudit(x *exchange) (*api.AuditMatches, error) {
 	if err := cmp.Or(badBefore, badWithin, err); err != nil {
 		return nil, err
 	}
-	return x.s.a.SearchAudit(x.ctx(), x.query.Get("text"), int64(before), int64(min(within, longestSearch)), limit)
+	return x.s.a.Audit().Search(x.ctx(), x.query.Get("text"), int64(before), int64(min(within, longestSearch)), limit)
 }

@@ -2,6 +2,7 @@ package state
 
 import (
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -372,4 +373,15 @@ func (m *Machine) FeedSnapshot(audiences []string, registered bool) (*FeedSnapsh
 func (m *Machine) Through() (index uint64) {
 	m.read(func(mem *memory) { index = mem.events.through })
 	return index
+}
+
+// PageSize checks the limit of a request for a page. 0 means DefaultPage.
+func PageSize(limit int) (int, error) {
+	if limit == 0 {
+		return DefaultPage, nil
+	}
+	if limit < 0 || limit > MaxPage {
+		return 0, &api.Error{Code: api.CodeInvalid, Detail: fmt.Sprintf("limit: 1 to %d", MaxPage)}
+	}
+	return limit, nil
 }

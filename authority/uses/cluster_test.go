@@ -88,7 +88,7 @@ func TestGuardToQueryInACluster(t *testing.T) {
 	if list := must(leader.Root().Uses(ctx, operator.UseQuery{})); len(list.Uses) != 1 {
 		t.Errorf("left: %v", list.Uses)
 	}
-	if !strings.Contains(fmt.Sprintf("%s", must(leader.Authority.AuditRecords(ctx, 0, 1000)).Records), `"forget-uses"`) {
+	if !strings.Contains(fmt.Sprintf("%s", must(leader.Authority.Audit().Records(0, 1000)).Records), `"forget-uses"`) {
 		t.Error("no audit record")
 	}
 }

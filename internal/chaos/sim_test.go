@@ -449,7 +449,7 @@ func (s *sim) told(n *node, r check.Record) check.Record {
 // auditRecords reads the whole audit log of a node.
 func auditRecords(ctx context.Context, a *authority.Authority) (records [][]byte, err error) {
 	for {
-		page, err := a.AuditRecords(ctx, int64(len(records)), 1000)
+		page, err := a.Audit().Records(int64(len(records)), 1000)
 		if err != nil {
 			return nil, err
 		}

@@ -63,6 +63,7 @@ var layers = map[string][]string{
 	"authority/internal/detect":    {"capability", "authority"},
 	"authority/internal/watch":     {"authority"},
 	"authority/internal/allowance": {"capability", "authority"},
+	"authority/internal/auditread": {"authority"},
 	"authority/internal/quorum":    {"capability", "authority/api"},
 }
 

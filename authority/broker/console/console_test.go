@@ -235,7 +235,7 @@ func TestAuditSearchHasNoGaps(t *testing.T) {
 	for _, within := range []int64{1, 5, 1000} {
 		var numbers []int64
 		for before := int64(1 << 40); before != 0; {
-			page := must(e.Authority.SearchAudit(t.Context(), `"action":"exchange"`, before, within, 3))
+			page := must(e.Authority.Audit().Search(t.Context(), `"action":"exchange"`, before, within, 3))
 			for _, m := range page.Matches {
 				numbers = append(numbers, -m.Number)
 			}
