@@ -13,7 +13,9 @@ import (
 
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/approvals"
+	"github.com/writ-dev/writ/authority/internal/budget"
 	"github.com/writ-dev/writ/authority/internal/propose"
+	"github.com/writ-dev/writ/authority/internal/terms"
 	"github.com/writ-dev/writ/authority/policy"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/authority/trust"
@@ -78,19 +80,6 @@ func dropApprovedCall(in *capability.Inspection) {
 	}
 }
 
-// issuedBudgets returns the budgets in the issued prefix of a verified token.
-func issuedBudgets(in *capability.Inspection, branches []capability.BranchID) (all []state.OwnedBudget) {
-	for i, c := range in.Caveats[:in.Identifier.Issued] {
-		if l, err := parseLimit(c.Condition); err == nil && l.isBudget() {
-			if !l.owned {
-				l.Owner, l.Branch = in.Identifier.ID, branches[i+1]
-			}
-			all = append(all, l.OwnedBudget)
-		}
-	}
-	return all
-}
-
 // isApproval reports whether people discharge the caveat.
 func isApproval(r api.ThirdPartyRequest) bool {
 	return r.Discharger == OwnDischarger && approval.Is(r.Condition)
@@ -123,7 +112,7 @@ func (a *Authority) addApprovals(r *state.TokenRecord) (caveats []minter.Caveat,
 		}
 		r.Approvals = append(parent.Approvals, r.Approvals...)
 	}
-	if r.Approvals = distinct(r.Approvals); len(r.Approvals) > maxThirdParty {
+	if r.Approvals = terms.Distinct(r.Approvals); len(r.Approvals) > maxThirdParty {
 		return nil, &api.Error{Code: capability.CodeTooLarge, Detail: fmt.Sprintf("more than %d approvals", maxThirdParty)}
 	}
 	for _, condition := range r.Approvals {
@@ -149,7 +138,7 @@ func (a *Authority) approvalsOfTokens(ctx context.Context, c Call, grant *mintin
 		in.Request.Conditions = conditionsFor(&in.Request, p.Conditions)
 		in.Request.Actions = policy.Actions(in.Request.Conditions, nil)
 		if v, err := a.decide(ctx, in, func(*policy.Decision) error { return nil }); err == nil {
-			all = append(all, only(v.Require, "approved", "when")...)
+			all = append(all, terms.Only(v.Require, "approved", "when")...)
 		}
 	}
 	return all
@@ -179,7 +168,7 @@ func (a approvalNode) Holder(t *capability.Token) (*approvals.Holder, error) {
 		return nil, &api.Error{Code: capability.CodeRevoked, Detail: "the token was revoked"}
 	default:
 		holder := Call{Caller: Caller{Name: r.Subject, Token: r.ID, Branches: branches, Audience: r.Audience}}
-		return &approvals.Holder{Token: t, Record: r, Key: key, Actor: header(0, holder).Actor, Budgets: issuedBudgets(in, branches)}, nil
+		return &approvals.Holder{Token: t, Record: r, Key: key, Actor: header(0, holder).Actor, Budgets: budget.Issued(in, branches)}, nil
 	}
 }
 

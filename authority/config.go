@@ -14,6 +14,7 @@ import (
 	"github.com/writ-dev/writ/authority/internal/datadir"
 	"github.com/writ-dev/writ/authority/internal/keyring"
 	"github.com/writ-dev/writ/authority/internal/peers"
+	"github.com/writ-dev/writ/authority/internal/terms"
 	"github.com/writ-dev/writ/authority/seal"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/authority/webhook"
@@ -253,12 +254,14 @@ func (c *Caller) needs() (needs []string) {
 	if err != nil {
 		return []string{""} // no key meets this
 	}
-	for _, condition := range only(firstParty(allCaveats(in)), "holder", "device") {
+	for _, condition := range terms.Only(terms.FirstParty(allCaveats(in)), "holder", "device") {
 		_, names, _ := strings.Cut(condition, " ")
 		needs = append(needs, names)
 	}
-	return distinct(needs)
+	return terms.Distinct(needs)
 }
 
 // bindings returns the holder keys and devices in the caller's credential and its discharges.
-func (c *Caller) bindings() []string { return distinct(strings.Fields(strings.Join(c.needs(), " "))) }
+func (c *Caller) bindings() []string {
+	return terms.Distinct(strings.Fields(strings.Join(c.needs(), " ")))
+}

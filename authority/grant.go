@@ -12,6 +12,7 @@ import (
 	"unicode"
 
 	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/internal/budget"
 	"github.com/writ-dev/writ/authority/internal/propose"
 	"github.com/writ-dev/writ/authority/internal/terms"
 	"github.com/writ-dev/writ/authority/policy"
@@ -95,9 +96,9 @@ func issuerLimits(c Call, m *minting) ([]string, error) {
 	}
 	// The grant has another key. Revoking a key of the issuer must still reach it.
 	m.record.Parent.Holders = addedHolders(in, new(state.TokenRecord))
-	limits := only(append(firstParty(in.Caveats), ofDischarges(in)...), "device", "max-rate")
+	limits := terms.Only(append(terms.FirstParty(in.Caveats), terms.OfDischarges(in)...), "device", "max-rate")
 	// The issuer's permission may end earlier for some calls. An exchange has the resource of an issue.
-	for _, when := range only(firstParty(in.Caveats), "when") {
+	for _, when := range terms.Only(terms.FirstParty(in.Caveats), "when") {
 		if strings.Contains(when, " time-before ") {
 			limits = append(limits, issueAsExchange.Replace(when))
 		}
@@ -119,13 +120,13 @@ func (m *minting) hangOn(c Call) (*capability.Inspection, error) {
 	}
 	m.record.Parent = &state.Parent{Token: c.Token, Branches: c.Branches}
 	m.notPast = in.Identifier.NotAfter.UnixMilli()
-	m.endBy(firstParty(in.Caveats))
-	return in, ownBudgets(in, c.Branches)
+	m.endBy(terms.FirstParty(in.Caveats))
+	return in, budget.Own(in, c.Branches)
 }
 
 // endBy makes the token end no later than each time-before among the conditions.
 func (m *minting) endBy(conditions []string) {
-	for _, c := range only(conditions, "time-before") {
+	for _, c := range terms.Only(conditions, "time-before") {
 		if t, err := time.Parse(time.RFC3339Nano, strings.TrimPrefix(c, "time-before ")); err == nil {
 			ends := max(t.UnixMilli(), 1) // 0 would mean no limit
 			m.notPast = min(cmp.Or(m.notPast, ends), ends)
@@ -254,7 +255,7 @@ func (a *Authority) copyToToken(m *minting, in *capability.Inspection, grant *st
 	case grant.Single:
 		return &api.Error{Code: capability.CodeResourceDenied, Detail: "a grant for a single run gives tokens only to that run", Hint: "exchange it for the audience writ first"}
 	}
-	own, holder := firstParty(in.Caveats), "holder "+req.Holder
+	own, holder := terms.FirstParty(in.Caveats), "holder "+req.Holder
 	var conditions []string
 	for _, c := range own {
 		if audience, inner, ok := terms.Cut(c); ok && audience == req.Audience {
@@ -265,14 +266,14 @@ func (a *Authority) copyToToken(m *minting, in *capability.Inspection, grant *st
 	if err := a.checkDevices(conditions, a.machine.Origin(in.Identifier.ID).Grant); err != nil {
 		return err
 	}
-	discharged := except(ofDischarges(in), "branch", "bound", "declare")
+	discharged := terms.Except(terms.OfDischarges(in), "branch", "bound", "declare")
 	if commonHolder(discharged, []string{holder}) != nil {
 		return errAttestedKey
 	}
 	if req.Holder != "" {
 		discharged = append(discharged, holder)
 	}
-	conditions = distinct(slices.Concat(conditions, only(own, "device"), discharged))
+	conditions = terms.Distinct(slices.Concat(conditions, terms.Only(own, "device"), discharged))
 	m.endBy(conditions)
 	return addConditions(m, conditions, req.Caveats)
 }
@@ -303,25 +304,12 @@ func (a *Authority) copyToRun(m *minting, in *capability.Inspection, parent *sta
 	if err := terms.Check(grant.Audiences, req.Caveats); err != nil {
 		return err
 	}
-	m.record.SetGrant(&state.GrantRecord{Audiences: runAudiences(grant.Audiences, req.Caveats), Depth: grant.Depth + 1, ThirdParty: grant.ThirdParty})
-	conditions := distinct(append(except(firstParty(in.Caveats), "holder", "branch"), "holder "+req.Holder))
+	m.record.SetGrant(&state.GrantRecord{Audiences: terms.RunAudiences(grant.Audiences, req.Caveats), Depth: grant.Depth + 1, ThirdParty: grant.ThirdParty})
+	conditions := terms.Distinct(append(terms.Except(terms.FirstParty(in.Caveats), "holder", "branch"), "holder "+req.Holder))
 	if err := addConditions(m, conditions, req.Caveats); err != nil {
 		return err
 	}
 	return a.addThirdParties(m, thirdParties)
-}
-
-// runAudiences leaves out the audiences that a run's conditions exclude, so that the policy does
-// not judge the run by them.
-func runAudiences(granted, conditions []string) []string {
-	var asked capability.Inspection
-	for _, c := range conditions {
-		asked.Caveats = append(asked.Caveats, capability.InspectedCaveat{Condition: c})
-	}
-	if left := slices.DeleteFunc(terms.Audiences(&asked), func(a string) bool { return !slices.Contains(granted, a) }); len(left) > 0 {
-		return left
-	}
-	return granted
 }
 
 // checkHolder accepts exactly one key. The authority reads no client certificates, so a grant
@@ -331,47 +319,6 @@ func checkHolder(holder string, grant bool) error {
 		return &api.Error{Code: api.CodeInvalid, Detail: "holder: one key is required, in the form jkt:…", Hint: "writ key new makes one"}
 	}
 	return nil
-}
-
-// firstParty returns the conditions of the first-party caveats.
-func firstParty(all []capability.InspectedCaveat) (conditions []string) {
-	for _, c := range all {
-		if !c.ThirdParty {
-			conditions = append(conditions, c.Condition)
-		}
-	}
-	return conditions
-}
-
-// ofDischarges returns the first-party conditions of all discharges.
-func ofDischarges(in *capability.Inspection) (conditions []string) {
-	for _, d := range in.Discharges {
-		conditions = append(conditions, firstParty(d.Caveats)...)
-	}
-	return conditions
-}
-
-func only(conditions []string, names ...string) []string {
-	return slices.DeleteFunc(slices.Clone(conditions), func(c string) bool { return !isOneOf(c, names) })
-}
-
-func except(conditions []string, names ...string) []string {
-	return slices.DeleteFunc(slices.Clone(conditions), func(c string) bool { return isOneOf(c, names) })
-}
-
-func isOneOf(condition string, names []string) bool {
-	name, _, _ := strings.Cut(condition, " ")
-	return slices.Contains(names, name)
-}
-
-// distinct removes repeated conditions, and keeps the order.
-func distinct(conditions []string) (out []string) {
-	for _, c := range conditions {
-		if !slices.Contains(out, c) {
-			out = append(out, c)
-		}
-	}
-	return out
 }
 
 // recordCost is the size of a token's record in bytes, without its texts.

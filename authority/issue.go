@@ -11,7 +11,9 @@ import (
 	"time"
 
 	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/internal/budget"
 	"github.com/writ-dev/writ/authority/internal/propose"
+	"github.com/writ-dev/writ/authority/internal/terms"
 	"github.com/writ-dev/writ/authority/policy"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/authority/trust"
@@ -353,7 +355,7 @@ func addConditions(m *minting, inherited, asked []string) error {
 		}
 		m.caveats = append(m.caveats, minter.Caveat{Condition: condition})
 	}
-	return recordBudgets(&m.record, inherited, asked)
+	return budget.Record(&m.record, inherited, asked)
 }
 
 func (a *Authority) addThirdParties(m *minting, asked []api.ThirdPartyRequest) error {
@@ -406,7 +408,7 @@ func (a *Authority) addThirdParties(m *minting, asked []api.ThirdPartyRequest) e
 // declare, which only adds a fact.
 //
 // With nextHop, the new token is for calls of another service. Then it also leaves out holder
-// and request, which bind this hop. A budget without an owner (see ownBudgets) makes a token
+// and request, which bind this hop. A budget without an owner (see budget.Own) makes a token
 // not_forwardable, because the new chain would count anew. So does such a max-rate, if the caller
 // can issue any number of copies.
 func inherited(in *capability.Inspection, nextHop bool) (conditions []string, ends int64, err error) {
@@ -416,7 +418,7 @@ func inherited(in *capability.Inspection, nextHop bool) (conditions []string, en
 			continue // the caller presented its discharge, and its conditions follow
 		}
 		word, rest, _ := strings.Cut(c.Condition, " ")
-		l, err := parseLimit(c.Condition)
+		l, err := budget.Parse(c.Condition)
 		if err != nil {
 			return nil, 0, err
 		}
@@ -425,7 +427,7 @@ func inherited(in *capability.Inspection, nextHop bool) (conditions []string, en
 			continue // see addApprovals
 		case word == "branch" || word == "bound" || word == "declare", nextHop && (word == "holder" || word == "request"):
 			continue
-		case !l.owned && (l.isBudget() || !nextHop && l.word == "max-rate"):
+		case !l.Owned && (l.IsBudget() || !nextHop && l.Word == "max-rate"):
 			return nil, 0, &api.Error{
 				Code: capability.CodeNotForwardable, Detail: "nothing can be issued from a token whose calls are counted",
 				Hint: "narrow and forward it, or have the next one issued with another credential",
@@ -511,7 +513,7 @@ func (a *Authority) prepareDerive(ctx context.Context, c Call, req *api.DeriveRe
 	if m.ttl, err = ttl(req.TTLSeconds, false); err != nil {
 		return nil, err
 	}
-	if err := ownBudgets(in, branches); err != nil {
+	if err := budget.Own(in, branches); err != nil {
 		return nil, err
 	}
 	dropApprovedCall(in)
@@ -539,7 +541,7 @@ func (a *Authority) prepareDerive(ctx context.Context, c Call, req *api.DeriveRe
 // checkDevices refuses to copy the condition of a device that is revoked for the token from. The
 // new token would be newer than the cut-off of a device that was revoked and forgotten.
 func (a *Authority) checkDevices(conditions []string, from capability.TokenID) error {
-	for _, c := range only(conditions, "device") {
+	for _, c := range terms.Only(conditions, "device") {
 		if d, err := capability.ParseDeviceID(strings.TrimPrefix(c, "device ")); err == nil && a.machine.Revocations().Device(d, from) {
 			return &api.Error{Code: capability.CodeRevoked, Detail: "the device of the token presented was revoked"}
 		}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/internal/budget"
 	"github.com/writ-dev/writ/authority/internal/propose"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
@@ -81,17 +82,17 @@ func (a *Authority) prepareLease(c Call, req *api.LeaseRequest) (*state.Lease, e
 		if caveat.ThirdParty {
 			continue
 		}
-		l, err := parseLimit(caveat.Condition)
+		l, err := budget.Parse(caveat.Condition)
 		if err != nil {
 			return nil, serviceError(err)
 		}
 		switch {
-		case !l.isBudget() || l.audience != "" || l.Unit != req.Unit:
+		case !l.IsBudget() || l.Audience != "" || l.Unit != req.Unit:
 			continue
-		case !l.owned:
+		case !l.Owned:
 			l.Branch = branches[i+1]
 		case i >= id.Issued || len(body.Owners) < len(body.Path):
-			return nil, errOwner()
+			return nil, budget.OwnerError()
 		default:
 			body.Owners = append(body.Owners, l.Owner)
 		}
@@ -104,7 +105,7 @@ func (a *Authority) prepareLease(c Call, req *api.LeaseRequest) (*state.Lease, e
 	case len(body.Path) == 0:
 		return nil, invalid("macaroon: no max-calls in it, or no max-units of the unit")
 	case len(body.Path) > verify.MaxBudgets:
-		return nil, errBudgets()
+		return nil, budget.TooManyError()
 	}
 	// The token must be of this audience. If the chain continues beyond the issued token, it must
 	// include the issued tail.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/internal/propose"
+	"github.com/writ-dev/writ/authority/internal/terms"
 	"github.com/writ-dev/writ/authority/policy"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/authority/trust"
@@ -30,7 +31,7 @@ func (a *Authority) Preview(ctx context.Context, req *trust.Request) (*trust.Pre
 		return nil, err
 	}
 	p := &trust.Preview{
-		Operator: o.Operator, Role: o.Role, Agent: o.Agent, Audiences: o.Audiences, Conditions: distinct(slices.Concat(o.Limits, req.Conditions)), TTL: o.TTL,
+		Operator: o.Operator, Role: o.Role, Agent: o.Agent, Audiences: o.Audiences, Conditions: terms.Distinct(slices.Concat(o.Limits, req.Conditions)), TTL: o.TTL,
 	}
 	_, d, err := a.judge(ctx, c, m)
 	if err != nil {
@@ -41,10 +42,10 @@ func (a *Authority) Preview(ctx context.Context, req *trust.Request) (*trust.Pre
 		form.Audiences = o.Audiences
 	}
 	p.OfPolicy = conditionsFor(form, d.Conditions)
-	p.Conditions = distinct(append(p.Conditions, p.OfPolicy...))
-	p.Require, p.TTL = except(d.Require, policy.RequireHolder), d.Shorten(p.TTL)
+	p.Conditions = terms.Distinct(append(p.Conditions, p.OfPolicy...))
+	p.Require, p.TTL = terms.Except(d.Require, policy.RequireHolder), d.Shorten(p.TTL)
 	if req.Client != trust.CLI && !o.Operator {
-		p.Require = distinct(append(p.Require, a.approvalsOfTokens(ctx, c, m, p)...))
+		p.Require = terms.Distinct(append(p.Require, a.approvalsOfTokens(ctx, c, m, p)...))
 	}
 	return p, nil
 }

@@ -101,7 +101,7 @@ func (a *Authority) policyInput(c Call, m *minting) (*policy.Input, error) {
 		in.Kind = policy.KindExchange
 	}
 	in.Request.Actions = policy.Actions(in.Request.Conditions, in.Request.Audiences)
-	in.Evidence.Holder = cmp.Or(in.Evidence.Holder, boundKey(in.Request.Conditions))
+	in.Evidence.Holder = cmp.Or(in.Evidence.Holder, terms.BoundKey(in.Request.Conditions))
 	if err := describeProgram(&in, r); err != nil || m.kind != state.KindExchange {
 		return &in, err
 	}
@@ -118,17 +118,6 @@ func (a *Authority) policyInput(c Call, m *minting) (*policy.Input, error) {
 		}
 	}
 	return &in, err
-}
-
-// boundKey returns a key without which the conditions allow nothing, or "". A list of keys does
-// not count: the caller may own only one of them.
-func boundKey(conditions []string) string {
-	for _, c := range only(conditions, "holder") {
-		if words := strings.Fields(c); len(words) == 2 {
-			return words[1]
-		}
-	}
-	return ""
 }
 
 func thirdPartiesOf(g *state.GrantRecord) (all []api.ThirdPartyRequest, err error) {
@@ -155,7 +144,7 @@ func (a *Authority) narrow(m *minting, in *policy.Input, d *policy.Decision) err
 			return err
 		}
 	}
-	if len(only(conditions, "agent")) > 0 {
+	if len(terms.Only(conditions, "agent")) > 0 {
 		return errors.New("only the authority writes an agent condition")
 	}
 	return a.addLimits(m, conditions)
@@ -196,7 +185,7 @@ func conditionsFor(r *policy.Request, conditions []string) (out []string) {
 			out = append(out, inner)
 		}
 	}
-	return distinct(out)
+	return terms.Distinct(out)
 }
 
 // require adds a third-party caveat that the policy demands.
@@ -243,7 +232,7 @@ func (a *Authority) judgeDischarge(ctx context.Context, token capability.TokenID
 	in.Request.Actions = policy.Actions(in.Request.Conditions, in.Request.Audiences)
 	return a.decide(ctx, in, func(d *policy.Decision) error {
 		for _, c := range d.Conditions {
-			if isOneOf(c, []string{"for", "max-calls", "max-units"}) || caveats.ValidateDischarge(c) != nil {
+			if terms.IsOneOf(c, []string{"for", "max-calls", "max-units"}) || caveats.ValidateDischarge(c) != nil {
 				return fmt.Errorf("a discharge cannot have the condition %q", c)
 			}
 		}
@@ -263,8 +252,8 @@ func (a *Authority) describeToken(in *policy.Input, r *state.TokenRecord) error 
 		return err
 	}
 	in.Caller, in.Request.Audience, in.Request.Subject = r.Subject, r.Audience, r.Subject
-	in.Request.Conditions = append(except(info.Caveats, "third-party"), in.Request.Conditions...)
-	in.Evidence.Holder = cmp.Or(in.Evidence.Holder, boundKey(in.Request.Conditions))
+	in.Request.Conditions = append(terms.Except(info.Caveats, "third-party"), in.Request.Conditions...)
+	in.Evidence.Holder = cmp.Or(in.Evidence.Holder, terms.BoundKey(in.Request.Conditions))
 	in.Request.Require = r.Approvals
 	if info.Grant != nil {
 		in.Request.Audiences = info.Grant.Audiences

@@ -64,6 +64,7 @@ var layers = map[string][]string{
 	"authority/internal/watch":     {"authority"},
 	"authority/internal/allowance": {"capability", "authority"},
 	"authority/internal/auditread": {"authority"},
+	"authority/internal/budget":    {"capability", "caveats", "authority"},
 	"authority/internal/quorum":    {"capability", "authority/api"},
 }
 

@@ -1,4 +1,5 @@
 // Package terms reads and writes the conditions of grants, for the authority and for holders.
+// It also selects from lists of conditions.
 package terms
 
 import (
@@ -93,4 +94,17 @@ func Check(audiences, conditions []string) error {
 // NotGranted returns the error for an audience that a grant does not have.
 func NotGranted(code api.Code, audience string, audiences []string) error {
 	return &api.Error{Code: code, Detail: fmt.Sprintf("the grant has the audiences %v, and not %.100q", audiences, audience)}
+}
+
+// RunAudiences leaves out the audiences that a run's conditions exclude, so that the policy does
+// not judge the run by them.
+func RunAudiences(granted, conditions []string) []string {
+	var asked capability.Inspection
+	for _, c := range conditions {
+		asked.Caveats = append(asked.Caveats, capability.InspectedCaveat{Condition: c})
+	}
+	if left := slices.DeleteFunc(Audiences(&asked), func(a string) bool { return !slices.Contains(granted, a) }); len(left) > 0 {
+		return left
+	}
+	return granted
 }
