@@ -69,17 +69,6 @@ func (a *Authority) ClaimApproval(ctx context.Context, c Call, id capability.Tok
 	return err
 }
 
-// dropApprovedCall removes the conditions that tie the discharge of an approval to one call. They
-// bind only this hop. They end with request, and those of the policy and of holders follow.
-func dropApprovedCall(in *capability.Inspection) {
-	for i := range in.Discharges {
-		d := &in.Discharges[i]
-		if len(d.Caveats) > 0 && strings.HasPrefix(d.Caveats[0].Condition, "declare "+approval.FactMeaning+" ") {
-			d.Caveats = d.Caveats[1+slices.IndexFunc(d.Caveats, func(c capability.InspectedCaveat) bool { return strings.HasPrefix(c.Condition, "request ") }):]
-		}
-	}
-}
-
 // isApproval reports whether people discharge the caveat.
 func isApproval(r api.ThirdPartyRequest) bool {
 	return r.Discharger == OwnDischarger && approval.Is(r.Condition)
@@ -135,7 +124,7 @@ func (a *Authority) approvalsOfTokens(ctx context.Context, c Call, grant *mintin
 		}
 		in.Kind, in.Origin.Flow = policy.KindExchange, policy.FlowRefresh
 		in.Request = policy.Request{Audience: audience, Subject: in.Request.Subject, TTLSeconds: int64(min(p.TTL, state.MaxTTL) / time.Second)}
-		in.Request.Conditions = conditionsFor(&in.Request, p.Conditions)
+		in.Request.Conditions = in.Request.Fit(p.Conditions)
 		in.Request.Actions = policy.Actions(in.Request.Conditions, nil)
 		if v, err := a.decide(ctx, in, func(*policy.Decision) error { return nil }); err == nil {
 			all = append(all, terms.Only(v.Require, "approved", "when")...)

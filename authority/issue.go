@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/approvals"
 	"github.com/writ-dev/writ/authority/internal/budget"
 	"github.com/writ-dev/writ/authority/internal/propose"
 	"github.com/writ-dev/writ/authority/internal/terms"
@@ -516,7 +517,7 @@ func (a *Authority) prepareDerive(ctx context.Context, c Call, req *api.DeriveRe
 	if err := budget.Own(in, branches); err != nil {
 		return nil, err
 	}
-	dropApprovedCall(in)
+	approvals.DropCall(in)
 	conditions, ends, err := inherited(in, true)
 	if err != nil {
 		return nil, err

@@ -41,7 +41,7 @@ func (a *Authority) Preview(ctx context.Context, req *trust.Request) (*trust.Pre
 	if !o.Operator {
 		form.Audiences = o.Audiences
 	}
-	p.OfPolicy = conditionsFor(form, d.Conditions)
+	p.OfPolicy = form.Fit(d.Conditions)
 	p.Conditions = terms.Distinct(append(p.Conditions, p.OfPolicy...))
 	p.Require, p.TTL = terms.Except(d.Require, policy.RequireHolder), d.Shorten(p.TTL)
 	if req.Client != trust.CLI && !o.Operator {

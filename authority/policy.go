@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -18,7 +17,6 @@ import (
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/minter"
-	"github.com/writ-dev/writ/caveats"
 )
 
 type remoteKey struct{}
@@ -134,7 +132,7 @@ func (a *Authority) narrow(m *minting, in *policy.Input, d *policy.Decision) err
 	if err != nil {
 		return err
 	}
-	conditions = conditionsFor(&in.Request, conditions)
+	conditions = in.Request.Fit(conditions)
 	for _, r := range d.Require {
 		if r == policy.RequireHolder {
 			if len(m.record.Holders) == 0 {
@@ -166,26 +164,6 @@ func (a *Authority) notInherited(m *minting, conditions []string) ([]string, err
 		_, inner, _ := terms.Cut(c)
 		return slices.Contains(v.Conditions, c) && !m.isSubjectRate(c) && !m.isSubjectRate(inner)
 	}), err
-}
-
-// conditionsFor puts a policy's conditions into the form for a request. In a grant, a plain
-// condition limits the tokens of each audience. "for AUDIENCE" limits only that audience.
-func conditionsFor(r *policy.Request, conditions []string) (out []string) {
-	for _, c := range conditions {
-		audience, inner, one := terms.Cut(c)
-		if !one {
-			inner = c
-		}
-		for _, granted := range r.Audiences {
-			if !one || granted == audience {
-				out = append(out, "for "+granted+" "+inner)
-			}
-		}
-		if len(r.Audiences) == 0 && (!one || r.Audience == audience) {
-			out = append(out, inner)
-		}
-	}
-	return terms.Distinct(out)
 }
 
 // require adds a third-party caveat that the policy demands.
@@ -230,19 +208,7 @@ func (a *Authority) judgeDischarge(ctx context.Context, token capability.TokenID
 		}
 	}
 	in.Request.Actions = policy.Actions(in.Request.Conditions, in.Request.Audiences)
-	return a.decide(ctx, in, func(d *policy.Decision) error {
-		for _, c := range d.Conditions {
-			if terms.IsOneOf(c, []string{"for", "max-calls", "max-units"}) || caveats.ValidateDischarge(c) != nil {
-				return fmt.Errorf("a discharge cannot have the condition %q", c)
-			}
-		}
-		for _, r := range d.Require {
-			if r != condition && r != policy.RequireHolder && !slices.Contains(in.Request.Require, r) {
-				return fmt.Errorf("a discharge cannot demand %q", r)
-			}
-		}
-		return nil
-	})
+	return a.decide(ctx, in, func(d *policy.Decision) error { return d.FitsDischarge(&in.Request) })
 }
 
 // describeToken adds a registered token to an input, with its person, workload and agent.

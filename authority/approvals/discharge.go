@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/writ-dev/writ/authority/state"
@@ -127,4 +128,15 @@ func (d *Desk) assemble(q *request, answers map[string][]string) (*capability.To
 		discharges = append(discharges, discharge)
 	}
 	return root.WithDischarges(discharges...)
+}
+
+// DropCall removes the conditions that tie the discharge of an approval to one call. They
+// bind only this hop. They end with request, and those of the policy and of holders follow.
+func DropCall(in *capability.Inspection) {
+	for i := range in.Discharges {
+		d := &in.Discharges[i]
+		if len(d.Caveats) > 0 && strings.HasPrefix(d.Caveats[0].Condition, "declare "+approval.FactMeaning+" ") {
+			d.Caveats = d.Caveats[1+slices.IndexFunc(d.Caveats, func(c capability.InspectedCaveat) bool { return strings.HasPrefix(c.Condition, "request ") }):]
+		}
+	}
 }

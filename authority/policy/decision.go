@@ -10,6 +10,7 @@ import (
 	"unicode"
 
 	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/internal/terms"
 	"github.com/writ-dev/writ/caveats"
 	"github.com/writ-dev/writ/caveats/attest"
 	"github.com/writ-dev/writ/internal/approval"
@@ -184,4 +185,19 @@ func (s *SignIn) Error() string {
 		text += fmt.Sprintf(", at most %d seconds old", s.MaxAge)
 	}
 	return text
+}
+
+// FitsDischarge refuses a decision with limits that a discharge cannot carry.
+func (d *Decision) FitsDischarge(req *Request) error {
+	for _, c := range d.Conditions {
+		if terms.IsOneOf(c, []string{"for", "max-calls", "max-units"}) || caveats.ValidateDischarge(c) != nil {
+			return fmt.Errorf("a discharge cannot have the condition %q", c)
+		}
+	}
+	for _, r := range d.Require {
+		if r != req.Discharge && r != RequireHolder && !slices.Contains(req.Require, r) {
+			return fmt.Errorf("a discharge cannot demand %q", r)
+		}
+	}
+	return nil
 }

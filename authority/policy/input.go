@@ -8,6 +8,8 @@ import (
 	"encoding/json"
 	"slices"
 	"strings"
+
+	"github.com/writ-dev/writ/authority/internal/terms"
 )
 
 // The values of Input.Kind.
@@ -176,4 +178,24 @@ func Actions(conditions, audiences []string) []string {
 	}
 	slices.Sort(all)
 	return slices.Compact(all)
+}
+
+// Fit puts a policy's conditions into the form for a request. In a grant, a plain
+// condition limits the tokens of each audience. "for AUDIENCE" limits only that audience.
+func (r *Request) Fit(conditions []string) (out []string) {
+	for _, c := range conditions {
+		audience, inner, one := terms.Cut(c)
+		if !one {
+			inner = c
+		}
+		for _, granted := range r.Audiences {
+			if !one || granted == audience {
+				out = append(out, "for "+granted+" "+inner)
+			}
+		}
+		if len(r.Audiences) == 0 && (!one || r.Audience == audience) {
+			out = append(out, inner)
+		}
+	}
+	return terms.Distinct(out)
 }
