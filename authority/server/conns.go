@@ -1,14 +1,13 @@
 package server
 
 import (
-	"container/list"
 	"context"
 	"crypto/tls"
 	"net"
-	"net/netip"
 	"sync"
 
 	"github.com/writ-dev/writ/authority/state"
+	"github.com/writ-dev/writ/internal/share"
 )
 
 // conns is a listener with a limit on open connections. When the limit is reached, it
@@ -22,10 +21,8 @@ type conns struct {
 	size    int
 	headers *room // memory for incomplete headers
 
-	mu    sync.Mutex
-	open  map[caller]*list.List // of *conn, oldest first; guarded by mu
-	known int                   // connections that carried a credential; guarded by mu
-	all   int                   // guarded by mu
+	mu               sync.Mutex
+	strangers, known share.Conns[caller, *conn] // guarded by mu
 }
 
 // conn is one connection.
@@ -33,15 +30,12 @@ type conn struct {
 	net.Conn
 	of     *conns
 	header header
-	spare  sync.Mutex    // held by the call that uses the memory of smallCall
-	caller caller        // guarded by of.mu
-	place  *list.Element // guarded by of.mu; nil once closed
+	spare  sync.Mutex // held by the call that uses the memory of smallCall
+	caller caller     // guarded by of.mu
 }
 
 func newConns(ln net.Listener, size int) *conns {
-	return &conns{
-		Listener: ln, size: size, headers: newRoom(headerMemory, aQuarter(headerMemory), true), open: make(map[caller]*list.List),
-	}
+	return &conns{Listener: ln, size: size, headers: newRoom(headerMemory, aQuarter(headerMemory), true)}
 }
 
 // Accept implements net.Listener.
@@ -50,15 +44,18 @@ func (cs *conns) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	from := stranger(addressOf(raw.RemoteAddr()))
-	c := &conn{Conn: raw, of: cs, header: header{room: cs.headers, from: from}}
+	from := stranger(share.IP(raw.RemoteAddr()))
+	c := &conn{Conn: raw, of: cs, caller: from, header: header{room: cs.headers, from: from}}
 	cs.mu.Lock()
 	var loses *conn
-	if cs.all >= cs.size {
-		loses = cs.oldestOfMost()
-		cs.remove(loses)
+	switch {
+	case cs.strangers.Len()+cs.known.Len() < cs.size:
+	case cs.strangers.Len() <= cs.size/16 && cs.known.Len() > 0:
+		loses = cs.known.Evict()
+	default:
+		loses = cs.strangers.Evict()
 	}
-	cs.add(c, from)
+	cs.strangers.Add(from, c)
 	cs.mu.Unlock()
 	if loses != nil {
 		loses.Conn.Close()
@@ -66,52 +63,12 @@ func (cs *conns) Accept() (net.Conn, error) {
 	return c, nil
 }
 
-func addressOf(a net.Addr) netip.Addr {
-	ap, _ := netip.ParseAddrPort(a.String())
-	return ap.Addr().Unmap()
-}
-
-// add registers a connection for a caller. Callers of add, remove and oldestOfMost hold
-// mu.
-func (cs *conns) add(c *conn, who caller) {
-	l := cs.open[who]
-	if l == nil {
-		l = list.New()
-		cs.open[who] = l
+// listOf returns the list for a caller's connections.
+func (cs *conns) listOf(c caller) *share.Conns[caller, *conn] {
+	if c.subject == "" {
+		return &cs.strangers
 	}
-	c.caller, c.place = who, l.PushBack(c)
-	cs.all++
-	if who.subject != "" {
-		cs.known++
-	}
-}
-
-func (cs *conns) remove(c *conn) {
-	if c.place == nil {
-		return
-	}
-	l := cs.open[c.caller]
-	l.Remove(c.place)
-	c.place = nil
-	if l.Len() == 0 {
-		delete(cs.open, c.caller)
-	}
-	cs.all--
-	if c.caller.subject != "" {
-		cs.known--
-	}
-}
-
-// oldestOfMost returns the connection to close to make room for a new one.
-func (cs *conns) oldestOfMost() *conn {
-	known := cs.all-cs.known <= cs.size/16 && cs.known > 0
-	var most *list.List
-	for who, l := range cs.open {
-		if (who.subject != "") == known && (most == nil || l.Len() > most.Len()) {
-			most = l
-		}
-	}
-	return most.Front().Value.(*conn)
+	return &cs.known
 }
 
 // Read implements net.Conn.
@@ -127,7 +84,7 @@ func (c *conn) Read(b []byte) (int, error) {
 func (c *conn) Close() error {
 	c.header.close()
 	c.of.mu.Lock()
-	c.of.remove(c)
+	c.of.listOf(c.caller).Remove(c.caller, c)
 	c.of.mu.Unlock()
 	return c.Conn.Close()
 }
@@ -175,8 +132,8 @@ func claimConn(ctx context.Context, who caller) {
 	who = caller{subject: state.Account(who.subject)}
 	c.of.mu.Lock()
 	defer c.of.mu.Unlock()
-	if c.place != nil && c.caller != who {
-		c.of.remove(c)
-		c.of.add(c, who)
+	if c.caller != who && c.of.listOf(c.caller).Remove(c.caller, c) {
+		c.caller = who
+		c.of.listOf(who).Add(who, c)
 	}
 }

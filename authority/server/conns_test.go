@@ -36,6 +36,7 @@ func TestConnectionsAreShared(t *testing.T) {
 		c    *conn
 		peer net.Conn
 	}
+	var all []visitor
 	connect := func(from string, subject string) visitor {
 		t.Helper()
 		ours, theirs := net.Pipe()
@@ -47,20 +48,21 @@ func TestConnectionsAreShared(t *testing.T) {
 		if subject != "" {
 			claimConn(withConn(context.Background(), c), caller{subject: subject})
 		}
-		return visitor{c.(*conn), theirs}
+		all = append(all, visitor{c.(*conn), theirs})
+		return all[len(all)-1]
 	}
 	open := func(v visitor) bool {
 		cs.mu.Lock()
 		defer cs.mu.Unlock()
-		return v.c.place != nil
+		return cs.strangers.Has(v.c) || cs.known.Has(v.c)
 	}
-	count := func(c caller) int {
-		cs.mu.Lock()
-		defer cs.mu.Unlock()
-		if l := cs.open[c]; l != nil {
-			return l.Len()
+	count := func(c caller) (n int) {
+		for _, v := range all {
+			if open(v) && v.c.caller == c {
+				n++
+			}
 		}
-		return 0
+		return n
 	}
 	service, operator := connect("192.0.2.1", "service:files"), connect("192.0.2.2", "root")
 	neighbour := connect("192.0.2.3", "")
@@ -93,7 +95,7 @@ func TestConnectionsAreShared(t *testing.T) {
 	for n := 0; n < size; n++ {
 		connect("192.0.2.5", "")
 	}
-	if cs.all != size || !open(operator) {
-		t.Errorf("%d connections are counted, not %d", cs.all, size)
+	if n := cs.strangers.Len() + cs.known.Len(); n != size || !open(operator) {
+		t.Errorf("%d connections are counted, not %d", n, size)
 	}
 }

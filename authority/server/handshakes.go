@@ -6,6 +6,8 @@ import (
 	"runtime"
 	"sync"
 	"time"
+
+	"github.com/writ-dev/writ/internal/share"
 )
 
 // handshakes limits concurrent TLS handshakes. Each takes half a millisecond of CPU
@@ -40,7 +42,7 @@ const handshakeMost = 20 * time.Millisecond
 // handshakeMost has passed. The rest of the handshake costs little.
 func (h *handshakes) enter(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	ctx := hello.Context()
-	end, ok := h.room.enter(ctx, stranger(addressOf(hello.Conn.RemoteAddr())), 1)
+	end, ok := h.room.enter(ctx, stranger(share.IP(hello.Conn.RemoteAddr())), 1)
 	if !ok {
 		return nil, ctx.Err()
 	}

@@ -5,8 +5,10 @@ import (
 	"net/netip"
 	"sync"
 
-	"github.com/writ-dev/writ/authority/state"
 	"golang.org/x/sync/semaphore"
+
+	"github.com/writ-dev/writ/authority/state"
+	"github.com/writ-dev/writ/internal/share"
 )
 
 // laneKind selects the limit that a call counts against. Each kind has its own, so
@@ -108,16 +110,8 @@ func newRoom(size, share int, shed bool) *room {
 // aQuarter returns the usual share of one caller: it takes four callers to fill a room.
 func aQuarter(size int) int { return max(1, size/4) }
 
-// stranger returns the caller for an address without a credential. An IPv6 /64 is one
-// caller, since any host can use all of its addresses.
-func stranger(address netip.Addr) caller {
-	bits := 32
-	if address.Is6() {
-		bits = 64
-	}
-	p, _ := address.Prefix(bits) // zero for an invalid address; all of those share one caller
-	return caller{address: p}
-}
+// stranger returns the caller for an address without a credential.
+func stranger(address netip.Addr) caller { return caller{address: share.Network(address)} }
 
 // enter takes n units for a caller, until leave is called. It returns false if the room
 // is full, or if ctx ends first.

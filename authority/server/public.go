@@ -19,6 +19,7 @@ import (
 	"github.com/writ-dev/writ/authority/broker/approvalpage"
 	"github.com/writ-dev/writ/authority/broker/console"
 	"github.com/writ-dev/writ/authority/broker/oauth"
+	"github.com/writ-dev/writ/internal/share"
 )
 
 // The public listener has its own connections, memory and forwarding lane. So a flood of it takes
@@ -64,7 +65,7 @@ func (s *Server) ServePublic(ctx context.Context, ln net.Listener, c *broker.Cer
 	var cfg *tls.Config
 	if s.certificate.Store(c); c != nil {
 		cfg = &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.Current(), nil }}
-	} else if !addressOf(ln.Addr()).IsLoopback() {
+	} else if !share.IP(ln.Addr()).IsLoopback() {
 		return errors.New("server: the public listener needs a certificate")
 	}
 	return s.listen(ctx, ln, cfg, http.HandlerFunc(s.dispatchPublic), func() {})

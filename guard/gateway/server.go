@@ -6,13 +6,12 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"net/netip"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/writ-dev/writ/guard/gateway/internal/batch"
 	"github.com/writ-dev/writ/guard/internal/room"
+	"github.com/writ-dev/writ/internal/share"
 )
 
 // maxStrangers is the most connections that have not carried an allowed call.
@@ -26,7 +25,7 @@ func (g *Gateway) Server() *http.Server { return g.server(maxStrangers) }
 func Listener(l net.Listener) net.Listener { return batch.Listener{Listener: l} }
 
 func (g *Gateway) server(strangers int) *http.Server {
-	cs := &conns{size: strangers, known: room.Room{Size: maxCalls}, all: make(map[net.Conn]*conn), strangers: make(map[string][]*conn)}
+	cs := &conns{size: strangers, known: room.Room{Size: maxCalls}, all: make(map[net.Conn]*conn)}
 	return &http.Server{
 		Handler: boundRefusals(g), ConnContext: cs.add, ConnState: cs.changed,
 		ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 64 << 10,
@@ -75,8 +74,7 @@ type conns struct {
 
 	mu        sync.Mutex
 	all       map[net.Conn]*conn
-	strangers map[string][]*conn // by address, oldest first
-	count     int                // of strangers
+	strangers share.Conns[string, *conn] // by address
 }
 
 type conn struct {
@@ -89,37 +87,18 @@ type conn struct {
 type connKey struct{}
 
 func (cs *conns) add(ctx context.Context, accepted net.Conn) context.Context {
-	from, _ := netip.ParseAddrPort(accepted.RemoteAddr().String())
-	c := &conn{of: cs, raw: accepted, address: room.Stranger(from.Addr().Unmap())}
+	c := &conn{of: cs, raw: accepted, address: room.Stranger(share.IP(accepted.RemoteAddr()))}
 	if t, ok := accepted.(*tls.Conn); ok {
 		c.raw = t.NetConn() // closing it sends no alert, so it cannot block
 	}
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	if cs.count >= cs.size {
-		var most []*conn
-		for _, list := range cs.strangers {
-			if len(list) > len(most) {
-				most = list
-			}
-		}
-		_ = most[0].raw.Close()
-		cs.removeStranger(most[0])
+	if cs.strangers.Len() >= cs.size {
+		_ = cs.strangers.Evict().raw.Close()
 	}
-	cs.all[accepted], cs.strangers[c.address] = c, append(cs.strangers[c.address], c)
-	cs.count++
+	cs.all[accepted] = c
+	cs.strangers.Add(c.address, c)
 	return context.WithValue(ctx, connKey{}, c)
-}
-
-// removeStranger needs mu.
-func (cs *conns) removeStranger(c *conn) {
-	list := cs.strangers[c.address]
-	if i := slices.Index(list, c); i >= 0 {
-		cs.count--
-		if cs.strangers[c.address] = slices.Delete(list, i, i+1); len(list) == 1 {
-			delete(cs.strangers, c.address)
-		}
-	}
 }
 
 // changed forgets a connection that the server gives up. A WebSocket counts as a running call.
@@ -131,7 +110,7 @@ func (cs *conns) changed(accepted net.Conn, state http.ConnState) {
 	defer cs.mu.Unlock()
 	if c := cs.all[accepted]; c != nil {
 		delete(cs.all, accepted)
-		if cs.removeStranger(c); c.subject != "" {
+		if cs.strangers.Remove(c.address, c); c.subject != "" {
 			cs.known.Leave(c.subject, 1)
 		}
 	}
@@ -146,8 +125,8 @@ func claimConn(r *http.Request, subject string) {
 	cs := c.of
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	if c.subject == "" && slices.Contains(cs.strangers[c.address], c) && cs.known.Take(subject, 1) {
-		cs.removeStranger(c)
+	if c.subject == "" && cs.strangers.Has(c) && cs.known.Take(subject, 1) {
+		cs.strangers.Remove(c.address, c)
 		c.subject = subject
 		if b, ok := c.raw.(*batch.Conn); ok && r.ProtoMajor == 2 {
 			b.Start() // not before: a stranger gets no buffer

@@ -21,10 +21,10 @@ const module = "github.com/writ-dev/writ"
 // longest prefix counts.
 var layers = map[string][]string{
 	"capability":              {"capability"},
-	"guard":                   {"capability", "caveats", "guard", "internal/host", "internal/address", "internal/report", "internal/approval"},
+	"guard":                   {"capability", "caveats", "guard", "internal/host", "internal/address", "internal/report", "internal/approval", "internal/share"},
 	"caveats":                 {"capability", "caveats", "internal/host"},
 	"raftstore":               {"raftstore", "internal/host"},
-	"authority":               {"capability", "caveats", "authority", "raftstore", "internal/host", "internal/address", "internal/report", "internal/approval"},
+	"authority":               {"capability", "caveats", "authority", "raftstore", "internal/host", "internal/address", "internal/report", "internal/approval", "internal/share"},
 	"authority/api":           {"capability", "authority/api", "internal/approval"},
 	"authority/atomicfile":    {"authority/atomicfile", "internal/host"},
 	"authority/audit":         {"authority/audit", "internal/host"},
@@ -40,6 +40,7 @@ var layers = map[string][]string{
 	"internal/ports":          {},
 	"cmd":                     {"capability", "caveats", "authority", "raftstore", "guard", "cmd", "internal/host", "internal/local", "internal/confine", "internal/measure", "internal/openapi", "internal/scan", "internal/report"},
 	"internal/address":        {},
+	"internal/share":          {},
 	"internal/confine":        {},
 	"internal/openapi":        {"guard"},
 	"internal/scan":           {"authority/atomicfile"},

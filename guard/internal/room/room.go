@@ -4,6 +4,8 @@ package room
 import (
 	"net/netip"
 	"sync"
+
+	"github.com/writ-dev/writ/internal/share"
 )
 
 // Room bounds a resource in any unit. A caller may take a sixteenth of what is free. It can
@@ -43,13 +45,5 @@ func (r *Room) Leave(caller string, n int64) {
 	}
 }
 
-// Stranger returns the caller for an address. An IPv6 /64 is one caller, since any host can use
-// all of its addresses.
-func Stranger(a netip.Addr) string {
-	bits := 32
-	if a.Is6() {
-		bits = 64
-	}
-	p, _ := a.Prefix(bits) // zero for an invalid address; all of those share one caller
-	return p.String()
-}
+// Stranger returns the caller for an address.
+func Stranger(a netip.Addr) string { return share.Network(a).String() }
