@@ -4,9 +4,9 @@ version: "2"
 linters:
   default: none
   enable:
-    - govet       # what the compiler should have said
+    - govet       # mistakes that the compiler accepts
     - staticcheck # bugs and dead code, with few false alarms
-    - unused      # what nobody calls cannot be maintained
+    - unused      # code without a caller cannot be maintained
     - ineffassign # a value computed for nothing is usually a bug
     - errcheck    # an error that nobody looked at fails open
     - errorlint   # errors are matched with errors.Is and errors.AsType, never by ==
@@ -18,7 +18,7 @@ linters:
       enable: [nilness, unusedwrite]
     errcheck:
       exclude-functions:
-        # Closing what was only read, or what failed already.
+        # Closing a file that was only read, or that has failed.
         - (io.Closer).Close
         - (*os.File).Close
         - (net.Listener).Close
@@ -38,7 +38,7 @@ linters:
         - fmt.Fprintf
         - fmt.Fprintln
     errorlint:
-      errorf: false # %v hides, on purpose, what is not part of an error's contract
+      errorf: false # %v hides, on purpose, causes that are not part of an error's contract
     staticcheck:
       checks: [all, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022, -QF1001]
     depguard:

@@ -50,7 +50,7 @@ test: setup ## vet, and run every test; with RACE=1 under the race detector
 	$(GO) vet ./...
 	GORACE=atexit_sleep_ms=0 $(GO) test -vet=off -p 4 -timeout 30m $(RACED) ./...
 
-check: ## vet, and the tests that need Go alone: what to run after each change
+check: ## vet, and the tests that need Go alone: run it after each change
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo 'run gofmt -w on these'; exit 1; }
 	$(GO) vet ./...
 	$(GO) test $(CHECK)
@@ -136,7 +136,7 @@ chaos: setup ## run the fault campaign: SEEDS seeds (100) from SEED (1) simulate
 	$(GO) test -count 1 -tags chaos -timeout 0 -v -run 'TestCampaign|TestExpired|TestRestored' ./internal/chaos/process \
 	  -process.seed $(SEED) -process.seeds $(RUNS) -process.time $(SECONDS)s
 
-cover: setup ## measure what the tests cover, over package borders
+cover: setup ## measure the tests' coverage, over package borders
 	$(GO) test -timeout 9m -coverpkg=./... -coverprofile=cover.out ./...
 	$(GO) tool cover -func=cover.out | tail -1
 

@@ -43,7 +43,7 @@ func (a *Authority) drive(ctx context.Context) {
 		a.report("expiring", a.expire(ctx))
 		if a.machine.Reaching() { // the caller that revoked no longer waits
 			_, err := a.reachRest(ctx, &state.RevokeResult{More: true})
-			a.report("revoking what was derived from revoked tokens", err)
+			a.report("revoking the descendants of revoked tokens", err)
 		}
 		a.report("ending tokens of a clock that was ahead", a.endOverlong(ctx))
 		a.report("rotating the master key", a.rotateIfDue(ctx))

@@ -68,7 +68,7 @@ func serviceError(err error) error {
 	case errors.Is(err, audit.ErrRange):
 		return &api.Error{Code: api.CodeNotFound, Detail: "outside the audit log", Err: err}
 	case errors.Is(err, audit.ErrCorrupt):
-		return &api.Error{Code: api.CodeAuditCorrupt, Detail: "the node's audit files hold what it never wrote", Hint: "keep a copy, and compare with a checkpoint kept elsewhere", Err: err}
+		return &api.Error{Code: api.CodeAuditCorrupt, Detail: "the node's audit files hold data that it never wrote", Hint: "keep a copy, and compare with a checkpoint kept elsewhere", Err: err}
 	case errors.Is(err, audit.ErrArchived):
 		return &api.Error{Code: api.CodeNotFound, Detail: "the record is archived; its hash remains", Hint: "it is in a file that writ audit archive has made: writ audit verify --archive FILE", Err: err}
 	case errors.Is(err, caveats.ErrCondition):

@@ -141,7 +141,7 @@ func (a *Authority) reachRest(ctx context.Context, result any) (reached int, err
 		})
 		if err != nil {
 			return reached, &api.Error{
-				Code: api.CodeIndeterminate, Detail: "it is revoked; what was derived from it is still being revoked",
+				Code: api.CodeIndeterminate, Detail: "it is revoked; the tokens derived from it are still being revoked",
 				Hint: "retry with the same request id", Err: err,
 			}
 		}

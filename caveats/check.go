@@ -607,7 +607,7 @@ func refusal(c verify.Caveat, kind kind, v verdict, req *verify.Request) error {
 	case kindResource:
 		detail := "the resource is " + orNone(strings.Join(req.Resource, "/"))
 		if _, w := read(within(c.Condition)); checkResource(&w, append(slices.Clone(req.Resource), "x")) == held {
-			detail += ", and a pattern with /** names what is below it: name both"
+			detail += ", and a pattern with /** names the resources below it: name both"
 		}
 		return refuse(c, capability.CodeResourceDenied, detail)
 	case kindArgument:

@@ -212,7 +212,7 @@ func fault(kind kind, condition string) string {
 			return quoted(string(x.value())) + " " + why
 		}
 	}
-	return "what follows " + usages[kind].Condition + " cannot be read"
+	return "the text after " + usages[kind].Condition + " cannot be read"
 }
 
 func patternFault(x word) string {

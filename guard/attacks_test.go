@@ -545,7 +545,7 @@ func TestNothingIsWrittenAfterTheToken(t *testing.T) {
 	})
 }
 
-// What a handler still waits for when the token ends does not reach it either.
+// Data that a handler still waits for when the token ends does not reach it either.
 func TestNothingArrivesAfterTheToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := guardtest.For(t)

@@ -191,7 +191,7 @@ func ProtectedResource(resource string, servers ...string) HTTPOption {
 	})
 }
 
-// Explain adds to refusals what helps a caller to correct itself: the action and the
+// Explain adds facts to refusals, so that a caller can correct itself: the action and the
 // resource that the call needed, the limits of its token, and a detail. Only a caller that
 // may make some call gets them, so its token and its proof are genuine. RefusalBody
 // replaces them.

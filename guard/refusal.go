@@ -160,7 +160,7 @@ func (p *problem) document(l *lesson) []byte {
 	return []byte(b.String())
 }
 
-// lesson is what a refusal tells a known caller, so that it can correct itself.
+// lesson has the facts of a refusal for a known caller, so that it can correct itself.
 type lesson struct {
 	Detail   string   `json:"detail,omitempty"`
 	Action   string   `json:"action,omitempty"` // that the call needs

@@ -174,7 +174,7 @@ func (rt *Route) compile(pattern string) ([]segment, error) {
 	}
 	for _, w := range wildcards {
 		if !slices.Contains(segments, w) {
-			return nil, fmt.Errorf("wildcard %q is not in the resource: the handler would read what nobody judged", w.text)
+			return nil, fmt.Errorf("wildcard %q is not in the resource: the handler would read an unchecked value", w.text)
 		}
 	}
 	return segments, nil

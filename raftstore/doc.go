@@ -60,7 +60,7 @@
 // After [ErrIndeterminate], the command may have been applied, or may be applied later. So
 // give every important command a request id that makes a retry harmless.
 //
-// # What it does not promise
+// # Limits
 //
 // Commands are not secret: the log holds them as they were proposed. Encrypt data that must
 // stay unreadable in a stolen directory. The checksums find accidents, not forgery. This

@@ -72,7 +72,7 @@ func (p *patient) InstallSnapshot(id raft.ServerID, address raft.ServerAddress, 
 
 var (
 	errSilent  = errors.New("raftstore: nothing more comes of the snapshot")
-	errCovered = errors.New("raftstore: what is in the snapshot is here already")
+	errCovered = errors.New("raftstore: this node already has the snapshot's content")
 )
 
 // receive returns the message that Raft gets for an incoming snapshot.

@@ -67,7 +67,7 @@ const (
 	maxProbeThreshold = 32 // a profile remembers this many refused calls
 )
 
-// Check refuses settings that would not do what they seem to say. Errors: CodeInvalid.
+// Check refuses invalid or misleading settings. Errors: CodeInvalid.
 func (s *WatchSettings) Check() error {
 	if len(s.Rules) > maxWatchRules {
 		return &Error{Code: CodeInvalid, Detail: fmt.Sprintf("more than %d rules", maxWatchRules), Hint: "a name that ends in * selects many"}

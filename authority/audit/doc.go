@@ -31,7 +31,7 @@
 // append-only, while a partial tile is rewritten many times. Any tile can be made with a
 // short read (tlog.ReadTileData over [Log.ReadHashes]).
 //
-// # What it does not promise
+// # Limits
 //
 // The files' checksums find accidents; only signatures find forgery. A person who has the
 // signing key and every copy of the log can write another history. So keep a checkpoint

@@ -12,7 +12,7 @@
 // are several. All attempts at a change carry the same request id, so that the change
 // is made only once.
 //
-// # What it does not promise
+// # Limits
 //
 // If the response to a change is lost, the change may have been made. The error then
 // has the code indeterminate. To find out, repeat the change with the same id

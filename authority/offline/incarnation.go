@@ -125,7 +125,7 @@ func (o *Options) lastCheckpoint(m *state.Machine, keys *keyring.Keyring) ([]byt
 		return nil, fmt.Errorf("%w: the checkpoint is not of this audit log: %w", datadir.ErrConfig, err)
 	}
 	if c.Size < edge.Size() || c.Size == edge.Size() && c.Root != edge.Root() {
-		return nil, fmt.Errorf("%w: the checkpoint (of %d records) is older than what there is (%d), or contradicts it", datadir.ErrConfig, c.Size, edge.Size())
+		return nil, fmt.Errorf("%w: the checkpoint (of %d records) is older than the log (%d), or contradicts it", datadir.ErrConfig, c.Size, edge.Size())
 	}
 	return o.Checkpoint, nil
 }

@@ -26,7 +26,7 @@
 // calls are returned when the block is idle, on Close, and when the authority recalls
 // them. Calls held by a process that crashes count as spent.
 //
-// # What it does not promise
+// # Limits
 //
 // A decision is valid for the moment it is made. The service must verify again during
 // long streams. The replica trusts the authority that its client is pinned to.
@@ -63,7 +63,7 @@ var (
 	// ErrClosed means that the replica was closed. It wraps capability.CodeUnavailable.
 	ErrClosed = fmt.Errorf("the replica was closed: %w", capability.CodeUnavailable)
 	// errBehind means that a node offered a state older than one this replica has seen.
-	errBehind = errors.New("the node is behind what this replica has seen")
+	errBehind = errors.New("the node is behind this replica")
 	// ErrForked means that the authority's audit log does not continue the log that
 	// this replica has seen.
 	ErrForked = errors.New("the audit log does not continue the one seen before")

@@ -24,7 +24,7 @@ func attestRoutes() []*route {
 
 		{method: get, pattern: "/v1/devices", id: "listDevices", summary: "List devices", needs: "read devices",
 			params: []param{paramCursor, paramLimit}, endpoint: withoutBody(nil, listDevices)},
-		{method: get, pattern: "/v1/devices/{device}", id: "getDevice", summary: "Show what is known of a device",
+		{method: get, pattern: "/v1/devices/{device}", id: "getDevice", summary: "Show the record of a device",
 			needs: "read devices/D", params: device, endpoint: withoutBody(deviceAccess, getDevice)},
 		{method: post, pattern: "/v1/devices/{device}/forget", id: "forgetDevice", summary: "Forget a device, so that it can enroll anew",
 			needs: "devices devices/D", lane: laneRevocations, params: device,

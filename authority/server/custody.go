@@ -16,7 +16,7 @@ func custodyRoutes() []*route {
 	return []*route{
 		{method: get, pattern: "/v1/cluster/backup", id: "saveBackup", summary: "Save a backup: a sealed file",
 			needs: "backup cluster/backup", contentType: api.BackupType, lane: laneFree, stream: saveBackup},
-		{method: get, pattern: "/v1/keys/recipients", id: "listRecipients", summary: "List for whom the cluster key is wrapped",
+		{method: get, pattern: "/v1/keys/recipients", id: "listRecipients", summary: "List the recipients of the cluster key",
 			needs: "read keys", endpoint: withoutBody(nil, listRecipients)},
 		{method: post, pattern: "/v1/keys/recovery", id: "setRecovery", summary: "Wrap the cluster key for an offline recovery recipient",
 			needs: "seal keys/recovery", lane: laneRevocations,

@@ -39,7 +39,7 @@ func credentialRefusal(err error) *api.Error {
 	case http.StatusServiceUnavailable:
 		e.Detail = "the node cannot decide about credentials now"
 		if e.Code == capability.CodeStaleRevocations {
-			e.Hint = "no quorum confirms what it knows: a majority of the nodes must be up and see each other; writ doctor asks each"
+			e.Hint = "no quorum confirms the node's state: a majority of the nodes must be up and see each other; writ doctor asks each"
 		}
 	case http.StatusTooManyRequests:
 	case http.StatusUnauthorized:

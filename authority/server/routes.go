@@ -160,7 +160,7 @@ func routes() []*route {
 			params: []param{{name: "audience", doc: "of this audience only"}, {name: "subject", doc: "of this subject only"},
 				{name: "owner", doc: "of this owner only"}, {name: "grants", doc: "true: grants and run grants only"}, paramLinear, paramCursor, paramLimit},
 			endpoint: withoutBody(nil, listTokens)},
-		{method: get, pattern: "/v1/tokens/{id}", id: "getToken", summary: "Show what the registry knows of a token",
+		{method: get, pattern: "/v1/tokens/{id}", id: "getToken", summary: "Show the registry's record of a token",
 			needs: "read tokens/ID", params: []param{{name: "id", doc: "token id", path: true, required: true}, paramLinear},
 			endpoint: withoutBody(tokenAccess, getToken)},
 
@@ -182,7 +182,7 @@ func routes() []*route {
 			needs: "feed audiences/AUD", contentType: "application/x-ndjson", lane: laneFree,
 			params: []param{{name: "audience", doc: "audience to follow", many: true, required: true},
 				{name: "registered", doc: "true: registered tokens too"},
-				{name: "warm", doc: "true: beside another feed of the same, which it stands in for: what both tell may come here with the next pong, and after the bound at the latest"},
+				{name: "warm", doc: "true: a replica's standby feed. Events may be held back until the next pong, and at most for the bound"},
 				{name: "incarnation", doc: "of the cursor to resume after", number: true},
 				{name: "index", doc: "of the cursor to resume after", number: true}},
 			endpoint: endpoint{request: reflect.TypeFor[api.FeedPing](), response: reflect.TypeFor[api.FeedEvent]()}, stream: feed},
@@ -248,7 +248,7 @@ func routes() []*route {
 			params: []param{{name: "old", doc: "size of the older log", number: true, required: true},
 				{name: "new", doc: "size of the newer log", number: true, required: true}},
 			endpoint: withoutBody(nil, auditConsistency)},
-		{method: get, pattern: "/v1/status", id: "status", summary: "Show what this node says of itself",
+		{method: get, pattern: "/v1/status", id: "status", summary: "Show this node's status",
 			needs: "read status", endpoint: withoutBody(nil, status)},
 
 		{method: post, pattern: "/oauth/token", id: "oauthToken", summary: "Exchange a token for one of another audience (RFC 8693): derivation",

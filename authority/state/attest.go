@@ -42,7 +42,7 @@ type ChallengeID [attest.ChallengeIDSize]byte
 // MarshalText returns 32 lower-case hexadecimal digits.
 func (c ChallengeID) MarshalText() ([]byte, error) { return LeaseID(c).MarshalText() }
 
-// UnmarshalText reads what MarshalText writes.
+// UnmarshalText is the inverse of MarshalText.
 func (c *ChallengeID) UnmarshalText(b []byte) error { return decodeHex(c[:], b) }
 
 // SetPolicy stores the next version of an attestation policy, or, without a

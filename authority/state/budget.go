@@ -233,7 +233,7 @@ func (a *applier) checkLease(h *Header, b *Lease) error {
 	case len(b.Owners) > len(b.Path):
 		return invalid("more owners than budgets")
 	case b.Lessee != h.Actor.Name:
-		return invalid("the lessee is another than who asks")
+		return invalid("the caller is not the lessee")
 	case len(b.Path) == 0 || len(b.Path) > verify.MaxBudgets:
 		return refuse(capability.CodeTooLarge, "a path has 1 to 4 budgets")
 	case len(b.Chain) == 0 || len(b.Chain) > capability.MaxCaveats+1:
@@ -253,7 +253,7 @@ func (a *applier) checkLease(h *Header, b *Lease) error {
 	case a.isRevoked(e, b.Chain) || e.holders && a.allHoldersRevoked(a.record(e.id)):
 		return refuse(capability.CodeRevoked, "the token was revoked")
 	case a.isBygone(b.Token) || slices.ContainsFunc(b.Owners, a.isBygone):
-		return refuse(capability.CodeBudgetExhausted, "the token is from before the incarnation: what was spent of it since is not known")
+		return refuse(capability.CodeBudgetExhausted, "the token is from before the incarnation: its spent calls are not known")
 	}
 	return nil
 }
@@ -340,7 +340,7 @@ func (a *applier) countLessee(token capability.TokenID, branch capability.Branch
 // giveBack closes a lease.
 func (a *applier) giveBack(h *Header, b *Return) (*ReturnResult, error) {
 	if b.Lessee != h.Actor.Name {
-		return nil, refuse(api.CodeInvalid, "the lessee is another than who asks")
+		return nil, refuse(api.CodeInvalid, "the caller is not the lessee")
 	}
 	l, err := a.openLease(b.ID, b.Lessee, b.Unspent)
 	if err != nil {

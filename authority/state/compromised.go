@@ -118,7 +118,7 @@ func (a *applier) checkReplaced(keys []SealedKey) error {
 		public, ok := want[keyName{k.Purpose, k.Epoch}]
 		wraps := bytes.HasPrefix([]byte(k.Purpose), []byte(PurposeWrap))
 		if !ok || len(public) > 0 && bytes.Equal(public, k.Public) != wraps {
-			return refuse(api.CodeInvalid, fmt.Sprintf("the %s key is not what it is to be", k.Purpose))
+			return refuse(api.CodeInvalid, fmt.Sprintf("the %s key is not the expected one", k.Purpose))
 		}
 	}
 	return nil

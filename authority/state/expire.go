@@ -58,7 +58,7 @@ type ExpireResult struct{ Tokens, Revocations, Leases, Services, Requests int }
 // state reads no clock.
 func (a *applier) expire(h *Header, b *Expire) (*ExpireResult, error) {
 	if h.Actor.Name != SystemActor || b.T > h.now() {
-		return nil, refuse(api.CodeInvalid, "only what has ended expires")
+		return nil, refuse(api.CodeInvalid, "only ended records expire")
 	}
 	a.meta.Expired = max(a.meta.Expired, b.T)
 	var r ExpireResult

@@ -57,7 +57,7 @@ type Digest [32]byte
 // MarshalText returns 64 lower-case hexadecimal digits.
 func (d Digest) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, d[:]), nil }
 
-// UnmarshalText reads what MarshalText writes.
+// UnmarshalText is the inverse of MarshalText.
 func (d *Digest) UnmarshalText(b []byte) error { return decodeHex(d[:], b) }
 
 // LeaseID names a lease: 128 random bits.
@@ -69,7 +69,7 @@ func (l LeaseID) String() string { return hex.EncodeToString(l[:]) }
 // MarshalText returns the text of String.
 func (l LeaseID) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, l[:]), nil }
 
-// UnmarshalText reads what MarshalText writes.
+// UnmarshalText is the inverse of MarshalText.
 func (l *LeaseID) UnmarshalText(b []byte) error { return decodeHex(l[:], b) }
 
 func decodeHex(dst, b []byte) error {

@@ -349,7 +349,7 @@ func (v *Verifier) consume(cl *Clearance, mark int64) (blocked bool, err error) 
 	return blocked, err
 }
 
-var errStale = &capability.Refusal{Code: capability.CodeStaleRevocations, Detail: "for longer than the bound, nothing has confirmed what is revoked"}
+var errStale = &capability.Refusal{Code: capability.CodeStaleRevocations, Detail: "for longer than the bound, nothing has confirmed the revocations"}
 
 func (v *Verifier) fresh(mark int64) bool {
 	return v.revocations == nil || v.revocations.Within(mark, v.bound)

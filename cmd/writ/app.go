@@ -117,7 +117,7 @@ Begin with a throw-away authority:
 		PersistentPreRunE: func(*cobra.Command, []string) error { return checkOutput(a.output) },
 		CompletionOptions: cobra.CompletionOptions{DisableDefaultCmd: true},
 	}
-	root.PersistentFlags().StringVarP(&a.output, "output", "o", outputText, "`format` of what is printed: text or json")
+	root.PersistentFlags().StringVarP(&a.output, "output", "o", outputText, "`format` of the output: text or json")
 	completeWords(root, "output", outputText, outputJSON)
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		if cmd.HasSubCommands() { // a misspelt command has flags that its parent does not know

@@ -21,8 +21,8 @@ func newAttenuate(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "attenuate",
 		Short: "narrow a token, offline",
-		Long: `Narrow a token: append conditions that it must satisfy from now on. This needs no
-key and no network, and it cannot be undone by whoever receives the result.
+		Long: `Narrow a token: append conditions that it must satisfy from now on. This needs no key
+and no network. The receiver of the result cannot undo it.
 
 A branch condition with a fresh nonce goes in first, unless one is given, so that
 two narrowings of one token can be revoked apart. writ help caveats lists the

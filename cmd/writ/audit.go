@@ -28,7 +28,7 @@ func explainAudit(err error) *failure {
 	msg := lower(err.Error())
 	switch {
 	case errors.Is(err, audit.ErrCorrupt):
-		return &failure{Code: "audit_corrupt", Message: msg, Hint: "the files hold what writ never wrote: keep a copy, and compare with a checkpoint kept elsewhere"}
+		return &failure{Code: "audit_corrupt", Message: msg, Hint: "the files hold data that writ never wrote: keep a copy, and compare with a checkpoint kept elsewhere"}
 	case errors.Is(err, audit.ErrProof):
 		return &failure{Code: "audit_proof", Message: msg, Hint: "history was changed, or this is another log: keep the checkpoint that you had"}
 	case errors.Is(err, audit.ErrSignature):
@@ -60,11 +60,10 @@ func newAuditVerify(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "verify",
 		Short: "recompute the whole audit log and hold it against its checkpoint",
-		Long: `Fetch every record, recompute the tree, and hold it against the checkpoint that the
-authority signed. With --kept FILE the checkpoint is also held against the one in
-that file, which a run before left there: then a log that was rewritten, cut or
-exchanged in between shows, whoever holds the signing key. Keep that file where the
-operator of the authority cannot write.
+		Long: `Fetch every record, recompute the tree, and compare it with the checkpoint that the
+authority signed. --kept FILE also compares that checkpoint with the one from the last
+run. This finds a log that was rewritten, cut or replaced, even by the holder of the
+signing key. Keep that file where the operator of the authority cannot write.
 
 With --dir the files of a stopped node are checked instead, offline: DATA_DIR/audit, or
 a copy of it, with the verifier key that --key gives (writ audit checkpoint prints it).
@@ -321,9 +320,9 @@ func newAuditCheckpoint(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "checkpoint",
 		Short: "print the audit log's signed checkpoint",
-		Long: `Print the audit log's signed checkpoint, in the format of C2SP tlog-checkpoint. Keep
-it where the operator of the authority cannot write: whatever is rewritten later does
-not agree with it. The verifier key goes to standard error.`,
+		Long: `Print the audit log's signed checkpoint, in the format of C2SP tlog-checkpoint. Keep it
+where the operator of the authority cannot write: a log that is rewritten later does not
+agree with it. The verifier key goes to standard error.`,
 		Example: "  writ audit checkpoint > checkpoint\n  writ audit verify --kept checkpoint",
 		Args:    noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -344,7 +343,7 @@ not agree with it. The verifier key goes to standard error.`,
 				return err
 			}
 			if text := strings.ReplaceAll(answer.Checkpoint, "\n", ""); safe(text) != text {
-				return fmt.Errorf("%w: the checkpoint holds what does not print", audit.ErrMalformed)
+				return fmt.Errorf("%w: the checkpoint holds unprintable characters", audit.ErrMalformed)
 			}
 			a.say(cmd, "verifier key %s", answer.VerifierKey)
 			// The signature covers these bytes, so print them unchanged.

@@ -33,7 +33,7 @@ is enough, since all have the same records.
 
   writ audit verify --archive FILE    checks the whole log, with the archived records
 
-Keep the file: without it nobody can tell what the records said.`,
+Keep the file: the archived records cannot be read without it.`,
 		Example: `  writ serve --init --data-dir ./data --node-key ./node.key --root-token ./root.token \
     --listen 127.0.0.1:0 > env & node=$!
   until test -s env; do sleep 0.1; done; kill $node; wait $node
@@ -63,7 +63,7 @@ func (a *app) auditArchive(cmd *cobra.Command, o *auditArchiveOptions) (err erro
 		return err
 	}
 	if uid, ok := host.Owner(info); ok && uid != os.Geteuid() {
-		return &failure{Code: "permission", Message: "the data directory is another user's, whose node could not read what this makes", Hint: fmt.Sprintf("run it as that user: sudo -u '#%d' writ audit archive …", uid)}
+		return &failure{Code: "permission", Message: "the data directory belongs to another user, and that user's node could not read the new files", Hint: fmt.Sprintf("run it as that user: sudo -u '#%d' writ audit archive …", uid)}
 	}
 	lock, err := raftstore.Lock(filepath.Join(o.data, "raft"))
 	if err != nil {

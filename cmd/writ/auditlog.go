@@ -34,16 +34,16 @@ func newAuditLog(a *app) *cobra.Command {
 	var o auditLogOptions
 	cmd := &cobra.Command{
 		Use:   "log",
-		Short: "tell what was done, by whom and when",
+		Short: "list the changes, with author and time",
 		Long: `Print audit records, oldest first, one a line. With --output json a line is the record
 exactly as the tree has it hashed; writ audit verify decides whether all are whole.
 A log that was begun by a restore, or after a theft, first names the log before it.
 That one is in the data directory of the nodes: --dir DATA_DIR/audit prints the logs of
 all incarnations, offline, and --dir DATA_DIR/audit/INCARNATION prints one.
 
---subject prints what a subject did, and what was done to it and to its tokens, and
---token the same of one token and of those derived from it. The records are fetched and
-chosen here: on a long log, say --since as well.`,
+--subject prints a subject's actions, and the changes to it and to its tokens. --token
+does the same for one token and the tokens derived from it. This command fetches the
+records and filters them itself: on a long log, add --since.`,
 		Example: `  writ audit log --subject agent-42 --since 24h
   writ audit log --action revoke --since 2026-01-02T15:04:05Z --output json`,
 		Args: noArguments,

@@ -34,9 +34,9 @@ func newClusterInit(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "init",
 		Short: "form a new cluster and run its first node",
-		Long: `Form a new cluster in an empty data directory and run its first node: what
-writ serve --init does, with a port for the nodes to come. Afterwards start the node
-with writ serve and the same configuration.
+		Long: `Form a new cluster in an empty data directory and run its first node. This is writ serve
+--init with a port for further nodes. Afterwards start the node with writ serve and the
+same configuration.
 
 Three machines are five commands: init on the first; then, for each of the others, token
 on a machine that has the root token, and join on the new one.`,
@@ -65,8 +65,8 @@ func newClusterToken(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "token",
 		Short: "make a single-use token with which one node joins",
-		Long: `Make a token with which one node joins the cluster, once. It is printed together
-with the fingerprint of the cluster's CA, by which the new node knows whom it joins.`,
+		Long: `Make a token with which one node joins the cluster, once. It is printed together with
+the fingerprint of the cluster's CA. The new node recognizes the cluster by it.`,
 		Example: `  writ cluster token > join.token
   writ cluster token --replica --for 24h > join.token`,
 		Args: noArguments,
@@ -116,7 +116,7 @@ Afterwards start the node with writ serve and the same configuration.`,
 				return err
 			}
 			if token = strings.TrimSpace(token); token == "" {
-				return &failure{Code: "no_secret", Message: "no join token given", Hint: "pass what writ cluster token printed on standard input"}
+				return &failure{Code: "no_secret", Message: "no join token given", Hint: "pass the output of writ cluster token on standard input"}
 			}
 			o.clustered = true
 			o.join = func(ctx context.Context, cfg *authority.Config) error {
@@ -243,12 +243,11 @@ func newClusterRemove(a *app) *cobra.Command {
 		Long: `Remove a node: its name and its key are refused from then on, until 256 others have been
 removed. The removal is refused when the voters that would be left and answer are no majority.
 
-With --compromised nothing is left that works of what the node knew or somebody copied
-from it: every key is replaced, the CA's too, and every token and every credential of
-before ends, the one of this call included. Cut the node's machine off first. Afterwards,
-on a node that is left, writ keys root gives you a new root token; clients pin the new
-fingerprint, and services are added again. It works for a node that was removed before,
-and can be repeated.`,
+--compromised makes all secrets of the node useless. Every key is replaced, the CA's
+too. All earlier tokens and credentials end, including the one of this call. Cut the
+node's machine off first. Afterwards run writ keys root on a remaining node for a new
+root token. Then pin the new fingerprint in the clients, and add the services again.
+This also works for a node that was removed before, and can be repeated.`,
 		Example: "  writ cluster remove n3\n  writ cluster remove n3 --compromised --reason 'its disk was stolen'",
 		Args:    exactArguments("NODE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -440,7 +439,7 @@ func (c *config) checkTimeouts() error {
 	case e != 0 && e < h:
 		return configError("peer_election %v is less than peer_heartbeat %v", show(e), show(h))
 	case l < 0 || l > h/2:
-		return configError("peer_lease %v is more than half of peer_heartbeat %v: a leader that was replaced could answer with what is no longer so", show(l), show(h))
+		return configError("peer_lease %v is more than half of peer_heartbeat %v: a leader that was replaced could answer with outdated data", show(l), show(h))
 	}
 	return nil
 }

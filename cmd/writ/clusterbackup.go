@@ -130,7 +130,7 @@ func (o *opening) load(a *app, cmd *cobra.Command) (*config, error) {
 	defer clear(b)
 	o.identity, err = seal.ParseRecovery(strings.TrimSpace(string(b)))
 	if err != nil {
-		return nil, &failure{Code: "wrong_key_file", Message: fmt.Sprintf("%s: %v", o.recovery, err), Hint: "it holds what writ keys recovery --out wrote"}
+		return nil, &failure{Code: "wrong_key_file", Message: fmt.Sprintf("%s: %v", o.recovery, err), Hint: "use the file from writ keys recovery --out"}
 	}
 	return c, nil
 }
@@ -140,10 +140,10 @@ func newBackupInspect(a *app) *cobra.Command {
 	var open bool
 	cmd := &cobra.Command{
 		Use:   "inspect FILE",
-		Short: "tell what a backup is of, and check it",
-		Long: `Tell what a backup is of. Its checksum is checked. With --open, or with a recovery
-identity, it is opened too, which alone proves that it is genuine, and its content is
-checked and counted. Nothing is restored.`,
+		Short: "describe a backup, and check it",
+		Long: `Describe a backup, and check its checksum. With --open, or with a recovery identity,
+also open it, and check and count its content. Only opening proves that it is genuine.
+Nothing is restored.`,
 		Example: `  writ cluster backup save --out writ.backup
   writ cluster backup inspect writ.backup`,
 		Args: exactArguments("FILE"),
@@ -310,7 +310,7 @@ func (o *restoreFlags) finish(a *app, cmd *cobra.Command, do func() (*offline.Re
 		CAFingerprint: hex.EncodeToString(r.CAFingerprint[:]), RootTokenFile: file.Name(),
 	}
 	return a.emit(cmd, answer, func(p *printer) {
-		p.line("incarnation %d begins, after %d; what was acknowledged up to index %d is there", answer.Incarnation, answer.Before, answer.Index)
+		p.line("incarnation %d begins, after %d; it has all changes up to index %d", answer.Incarnation, answer.Before, answer.Index)
 		p.line("ca %s", answer.CAFingerprint)
 		if len(answer.Ended) > 0 {
 			p.line("tokens of the epochs %s are refused, and so are all credentials", strings.Trim(fmt.Sprint(answer.Ended), "[]"))
@@ -329,9 +329,9 @@ func newBackupRestore(a *app) *cobra.Command {
 		Short: "make a new authority of one node out of a backup",
 		Long: `Make a new authority of one node out of a backup, in an empty data directory. It is a
 new incarnation: nothing that was revoked or spent since the backup comes back to life.
-Every token and credential of before is refused, but for tokens of the epochs that
---keep-epoch names; of those, what was revoked since is good again until it ends. Services
-are added again; what clients pin stays as it was. Compare the CA's fingerprint.
+All earlier tokens and credentials are refused, except tokens of the epochs that
+--keep-epoch names. Such a token is valid until it ends, even if it was revoked after
+the backup. Add the services again. Clients pin the same CA: compare its fingerprint.
 
 The backup is opened with the node's key file, or with the recovery identity; then a key
 file that is not there is made.`,
@@ -365,11 +365,11 @@ func newClusterRecover(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "recover",
 		Short: "go on with one node when the quorum is lost for good",
-		Long: `Go on with one stopped node, from its own data directory, when so many others are lost
-for good that the rest is no majority. Choose the node that is furthest (writ cluster
-status). What only the lost nodes had acknowledged is lost, so this begins a new
-incarnation, as a restore does: see writ cluster backup restore. The data directories
-of all other nodes must never be started again: wipe them, and have the nodes join anew.`,
+		Long: `Go on with one stopped node, from its own data directory, after the majority is lost for
+good. Choose the node that is furthest (writ cluster status). Changes that only the lost
+nodes had are lost. So this begins a new incarnation, as a restore does: see writ
+cluster backup restore. Never start the other nodes from their data directories again:
+wipe these, and let the nodes join again.`,
 		Example: `  writ serve --init --data-dir ./data --node-key ./node.key --root-token ./root.token \
     --listen 127.0.0.1:0 > env & node=$!
   until test -s env; do sleep 0.1; done; kill $node; wait $node

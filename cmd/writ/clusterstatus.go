@@ -18,9 +18,9 @@ func newClusterStatus(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "show the nodes of the cluster",
-		Long: `Show the nodes of the cluster, as the node that answers sees them. With --wait, only
-once there is a leader and every member answers, has caught up, and has the vote that
-it is to have: what to wait for between two steps of work on the cluster.
+		Long: `Show the nodes of the cluster, as the node that answers sees them. --wait first waits
+until there is a leader, and every member answers, has caught up, and has its intended
+vote. Use it between two steps of work on the cluster.
 
 LAG is how many entries of the log a node has not applied yet.
 KNOWS is the highest version of the log's commands that its binary can read; the cluster

@@ -139,7 +139,7 @@ var settings = []setting{
 	{"peer_address", "`HOST:PORT` where the other nodes reach this one, if it is another", text(func(c *config) *string { return &c.PeerAddress })},
 	{"api_address", "`HOST:PORT` where clients reach this node, if it is another", text(func(c *config) *string { return &c.APIAddress })},
 	{"peer_profile", "lan or wan: how far apart the nodes are", text(func(c *config) *string { return &c.PeerProfile })},
-	{"peer_heartbeat", "how long a follower waits for its leader, instead of what the profile says", period(func(c *config) *duration { return &c.PeerHeartbeat })},
+	{"peer_heartbeat", "how long a follower waits for its leader, instead of the profile's value", period(func(c *config) *duration { return &c.PeerHeartbeat })},
 	{"peer_election", "how long a candidate waits for votes; at least peer_heartbeat, which it is by default", period(func(c *config) *duration { return &c.PeerElection })},
 	{"peer_lease", "how long a leader leads without a quorum; at most half of peer_heartbeat, which it is by default", period(func(c *config) *duration { return &c.PeerLease })},
 	{"moved_peers", "`NODE=HOST:PORT` of nodes that moved at the same time, apart by commas", list(func(c *config) *[]string { return &c.MovedPeers })},
@@ -282,7 +282,7 @@ func (c *config) check() error {
 		return err
 	}
 	if inside, err := filepath.Rel(dir, key); err == nil && inside != ".." && !strings.HasPrefix(inside, ".."+string(filepath.Separator)) {
-		return configError("node_key %s lies inside data_dir: whoever copies one has both", c.NodeKey)
+		return configError("node_key %s lies inside data_dir: a copy of the directory would include the key", c.NodeKey)
 	}
 	if c.PassphraseFile != "" && c.NodeKeyTPM != "" {
 		return configError("passphrase_file and node_key_tpm: a key file has one protection")

@@ -133,7 +133,7 @@ var problemHints = map[api.Code]string{
 	api.CodeIndeterminate:        "it may have been done; look before you do it again",
 	api.CodeDiskFull:             "nothing was done; the authority's disk is full",
 	capability.CodeUnknownKey:    "is the credential of this authority? WRIT_TOKEN_FILE may be of another one",
-	capability.CodeActionDenied:  "the credential does not allow this; writ inspect shows what it allows",
+	capability.CodeActionDenied:  "the credential does not allow this; writ inspect shows its conditions",
 	capability.CodeRevoked:       "the credential was revoked; " + nextCredential,
 	capability.CodeExpired:       "the credential has expired; " + nextCredential,
 	capability.CodeUnknownCaveat: "writ help caveats lists the conditions",
@@ -160,7 +160,7 @@ func explainClient(err error) *failure {
 	case errors.Is(err, api.CodeIndeterminate):
 		return &failure{Code: string(api.CodeIndeterminate), Message: msg, Hint: problemHints[api.CodeIndeterminate] + "; writ doctor checks the connection"}
 	case errors.Is(err, client.ErrFingerprint):
-		return &failure{Code: "fingerprint", Message: msg, Hint: "compare WRIT_CA_FINGERPRINT with what a node prints when it starts, or writ keys ca show from where it works: writ keys ca rotate and writ keys root --end-others change it"}
+		return &failure{Code: "fingerprint", Message: msg, Hint: "compare WRIT_CA_FINGERPRINT with the fingerprint that a node prints at its start, or run writ keys ca show on a working client; writ keys ca rotate and writ keys root --end-others change it"}
 	case errors.Is(err, client.ErrUnreachable):
 		return &failure{Code: "unreachable", Message: msg, Hint: "is it running? check WRIT_ADDR; writ doctor looks closer, writ dev starts a throw-away one"}
 	case errors.Is(err, client.ErrConfig):

@@ -57,8 +57,8 @@ func newKeysReseal(a *app) *cobra.Command {
 	return recipientsCommand(a, &cobra.Command{
 		Use:   "reseal",
 		Short: "seal every key anew under a new cluster key",
-		Long: `Seal every key anew under a new cluster key, in one change, while the authority goes on.
-Backups from before open with what opened them then.`,
+		Long: `Seal every key again under a new cluster key, in one change. The authority keeps
+running. Older backups still open with the same identities.`,
 		Example: "  writ keys reseal",
 	}, func(ctx context.Context, c *operator.Client) (*api.RecipientList, error) {
 		return c.RotateClusterKey(ctx)
@@ -152,8 +152,8 @@ func newKeysPassphrase(a *app) *cobra.Command {
 neither. The key stays the same; the node need not be stopped, but reads the file again
 when keys change: change its configuration, and start it anew.
 
-Sealed to a TPM, a copied file is worth nothing on another machine; whoever is root on
-this one can use it. TPM2_Clear ends it: have a recovery identity, or other nodes.`,
+A file that is sealed to a TPM is useless on another machine. Root on this machine can
+use it. TPM2_Clear makes it unreadable: have a recovery identity, or other nodes.`,
 		Example: `  writ serve --init --data-dir ./data --node-key ./node.key --root-token ./root.token \
     --listen 127.0.0.1:0 > env & node=$!
   until test -s env; do sleep 0.1; done; kill $node; wait $node

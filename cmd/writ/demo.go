@@ -30,13 +30,12 @@ func newDemo(a *app) *cobra.Command {
 		Long: `Watch the main job run for real on this machine. First an unchanged git clones
 through the gateway with a key that it never holds, and its push is refused.
 
-Then come an authority of one node and two
-HTTP services, each a process of its own. A token is issued, accepted, narrowed by the
-first service and passed to the second, which refuses what was narrowed away; its calls
-run out; a branch of it is revoked while its sibling lives; a token for an attested
-machine is worthless on another one; and the audit log shows it all. Nothing in it is
-made for the demo: it is what writ dev, the guard and the replica do anywhere. It fails
-if any step does not go as it says.`,
+Then come an authority of one node and two HTTP services, each in its own process. A
+token is issued and accepted. The first service narrows it and passes it to the second,
+which enforces the new limits. Its calls run out. One branch is revoked while its
+sibling lives. A token for an attested machine is worthless on another one. The audit
+log shows it all. The demo runs the real writ dev, guard and replica. It fails if a step
+has another result than it says.`,
 		Example: "  writ demo",
 		Args:    noArguments,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return a.demo(cmd) },

@@ -59,7 +59,7 @@ func (d *demo) attest(dev *devReady) error {
 	if err := d.expect(d.prove(token, machine.key))(http.StatusUnauthorized, capability.CodeDischargeRequired); err != nil {
 		return err
 	}
-	d.title("the TPM answers the authority's challenge, quotes what the machine booted and certifies the key")
+	d.title("the TPM answers the authority's challenge, quotes the machine's boot measurements and certifies the key")
 	whole, ends, err := machine.wallet.Discharge(d.ctx, token)
 	if err != nil {
 		return err

@@ -37,11 +37,11 @@ func newDev(a *app) *cobra.Command {
 	var o devOptions
 	cmd := &cobra.Command{
 		Use:   "dev",
-		Short: "run a throw-away authority and print what to paste next",
+		Short: "run a throw-away authority and print the variables for it",
 		Long: `Run a throw-away authority of one node in a directory of its own, and print the
-variables that point the other commands to it. What it runs is what writ serve runs:
-Raft, TLS, sealed keys, the audit log. It listens on a loopback address, and it takes
-its directory with it when it ends.
+variables that point the other commands to it. It runs the same parts as writ serve:
+Raft, TLS, sealed keys, the audit log. It listens on a loopback address, and deletes its
+directory when it ends.
 
 With --detach it goes on in the background, until writ dev --stop ends it, or --for is
 over. With --tpm a software TPM runs beside it, so that attestation can be tried.`,

@@ -19,7 +19,7 @@ import (
 )
 
 func newDevice(a *app) *cobra.Command {
-	return group("device", "attest machines by their TPMs, and manage what is trusted",
+	return group("device", "attest machines by their TPMs, and manage roots and policies",
 		newDeviceID(a), newDeviceEnroll(a), newDeviceList(a), newDeviceShow(a), newDeviceRevoke(a), newDeviceForget(a),
 		newDevicePCRs(a), newDeviceRoots(a), newDevicePolicy(a))
 }
@@ -162,8 +162,8 @@ const deviceExample = `  writ device enroll --policy dev --output json > d
 func newDeviceShow(a *app) *cobra.Command {
 	return deviceCommand(a, &cobra.Command{
 		Use:     "show DEVICE",
-		Short:   "show what is known of a device",
-		Long:    "Show what is known of a device, from its last good evidence. The posture is the holder's word.",
+		Short:   "show the record of a device",
+		Long:    "Show the record of a device, from its last good evidence. The posture is the holder's word.",
 		Example: deviceExample + `  writ device show "$D"`,
 	}, func(ctx context.Context, c *operator.Client, id capability.DeviceID) (*api.DeviceInfo, error) {
 		return c.Device(ctx, id)
@@ -198,8 +198,8 @@ func newDeviceRevoke(a *app) *cobra.Command {
 	cmd := deviceCommand(a, &cobra.Command{
 		Use:   "revoke DEVICE",
 		Short: "revoke a device, and with it everything that is bound to it",
-		Long: `Revoke a device: every verifier refuses what is bound to it within its bound, and it is
-attested no more, until writ device forget.`,
+		Long: `Revoke a device. Within its bound, every verifier refuses the tokens that are tied to
+the device. The device is not attested again until writ device forget.`,
 		Example: deviceExample + `  writ device forget "$D" --reason 'sold'
   writ device revoke "$(printf %064d 7)" --reason 'stolen'`,
 	}, func(ctx context.Context, c *operator.Client, id capability.DeviceID) (*api.RevokeResponse, error) {
@@ -319,7 +319,7 @@ func newRootsList(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "list",
 		Short:   "list the bundles of roots",
-		Long:    "List the bundles of roots, and what is in them.",
+		Long:    "List the bundles of roots, with their certificates.",
 		Example: "  writ device roots list",
 		Args:    noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -382,7 +382,7 @@ func (a *app) removed(cmd *cobra.Command, conn *connection, name string, remove 
 }
 
 func newDevicePolicy(a *app) *cobra.Command {
-	return group("policy", "manage what a machine has to prove",
+	return group("policy", "manage the requirements for machines",
 		newPolicySet(a), newPolicyList(a), newPolicyShow(a), newPolicyRemove(a))
 }
 
@@ -391,8 +391,8 @@ func newPolicySet(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set FILE",
 		Short: "store the next version of a policy",
-		Long: `Store the next version of a policy, JSON that names itself; writ device pcrs prints one.
-What is begun under the version before cannot be finished, and begins again.`,
+		Long: `Store the next version of a policy: JSON that includes the name. writ device pcrs prints
+one. An attestation that began under the previous version has to begin again.`,
 		Example: `  writ device pcrs --policy prod --roots dev > policy.json
   writ device policy set policy.json`,
 		Args: exactArguments("FILE"),

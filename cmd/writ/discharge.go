@@ -33,8 +33,8 @@ func newDischarge(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "discharge",
 		Short: "get every discharge that a token needs",
-		Long: `Get every discharge that a token needs, by attesting this machine's TPM where that is
-asked for, and print the token with them. What is printed is of use with the TPM's key alone: each
+		Long: `Get every discharge that a token needs, and print the token with them. This attests the
+machine's TPM if a caveat asks for it. The result works only with the TPM's key: each
 call proves it (writ proof).
 
 Discharges are kept in a wallet, mode 0600, until they end. With --watch they are renewed

@@ -29,16 +29,15 @@ func newDoctor(a *app) *cobra.Command {
 	var o doctorOptions
 	cmd := &cobra.Command{
 		Use:   "doctor",
-		Short: "look for what is wrong between here and the authority",
-		Long: `Look for what is wrong between here and the authority: configuration, credential,
-reachability, the pinned certificate and when it ends, the clock, and in a cluster the
-other nodes and their clocks. With --config or --data-dir, look at the node of this
-machine: its configuration, the modes of its files, the space on its disk, who listens
-on its ports, whether it reaches its peers, and whether its clock is kept in time; then
-at the authority only if WRIT_ADDR or --addr names it. It changes nothing.
+		Short: "look for faults between here and the authority",
+		Long: `Look for faults between here and the authority: configuration, credential, reachability,
+the pinned certificate and its end, the clock, and in a cluster the other nodes and
+their clocks. With --config or --data-dir, check the node of this machine: its
+configuration, file modes, disk space, ports, peers and time service. Then the authority
+is checked only if WRIT_ADDR or --addr names it. It changes nothing.
 
-With --ready, only ask the node at an address whether it is ready, whoever it is:
-for health checks of containers.
+--ready only asks the node at an address whether it is ready, and does not check its
+identity. Use it for health checks of containers.
 
 Exit code 1 says that something failed.`,
 		Example: "  writ doctor",
@@ -146,7 +145,7 @@ func (a *app) checkCredential(cfg *client.Config, f *findings) {
 		text = string(b)
 	}
 	if text == "" {
-		f.warn("credential", "set WRIT_TOKEN_FILE", "none: only what needs no credential works")
+		f.warn("credential", "set WRIT_TOKEN_FILE", "none: only calls without a credential work")
 		return
 	}
 	token, err := parseSet(strings.Fields(text))
@@ -273,7 +272,7 @@ func (a *app) checkClock(ctx context.Context, base string, f *findings) {
 	a.checkCertificate(resp.TLS, f)
 	theirs, err := http.ParseTime(resp.Header.Get("Date"))
 	if err != nil {
-		f.warn("clock", "", "the authority does not say what time it is")
+		f.warn("clock", "", "the authority does not report its time")
 		return
 	}
 	if skew := a.now().Sub(theirs).Abs(); skew > maxSkew {

@@ -73,7 +73,7 @@ var capabilityHints = map[capability.Code]string{
 	capability.CodeTooLarge:        "a token set has at most 16 KiB, 64 caveats and 16 discharges",
 	capability.CodeUnknownCaveat:   "writ help caveats lists the conditions",
 	capability.CodeUnavailable:     "writ doctor looks at the authority from here",
-	capability.CodeRevoked:         "whoever owns the work can issue a new token: writ mint",
+	capability.CodeRevoked:         "the owner of the work can issue a new token: writ mint",
 	capability.CodeExpired:         "ask for a new token: writ mint",
 	capability.CodeBudgetExhausted: "the calls are spent; ask for a new token: writ mint",
 }
@@ -121,7 +121,7 @@ func explainSystem(err error) *failure {
 	case errors.Is(err, fs.ErrExist):
 		return &failure{Code: "exists", Message: msg, Hint: "it is never overwritten; choose another path or move it away"}
 	case errors.Is(err, fs.ErrPermission):
-		return &failure{Code: "permission", Message: msg, Hint: "check who owns the file and its directory"}
+		return &failure{Code: "permission", Message: msg, Hint: "check the owner of the file and its directory"}
 	case errors.As(err, &opErr), errors.Is(err, context.DeadlineExceeded):
 		return &failure{Code: "unreachable", Message: msg, Hint: "check WRIT_ADDR; writ doctor looks at the authority from here"}
 	}

@@ -17,8 +17,8 @@ func newInspect(a *app) *cobra.Command {
 	var token tokenFlags
 	cmd := &cobra.Command{
 		Use:   "inspect",
-		Short: "show what a token says of itself, offline",
-		Long: `Show what a token says of itself. No key is needed, and nothing that is shown is
+		Short: "show the content of a token, offline",
+		Long: `Show the content of a token. No key is needed, and nothing that is shown is
 authenticated: anyone can write a token that says anything. writ verify decides.`,
 		Example: `  writ mint --audience corp --subject agent-42 --owner owner@corp.example --purpose Q3 \
     -c 'action read' > t
@@ -71,7 +71,7 @@ func (a *app) inspect(cmd *cobra.Command, from *tokenFlags) error {
 		return err
 	}
 	v := a.inspection(ins)
-	a.say(cmd, "unverified: this is what the token says of itself; writ verify decides")
+	a.say(cmd, "unverified: these are the token's own claims; writ verify decides")
 	return a.emit(cmd, v, func(p *printer) { a.printInspection(p, v) })
 }
 

@@ -32,10 +32,10 @@ func newKeyNew(a *app) *cobra.Command {
 	var out, algorithm, store string
 	cmd := &cobra.Command{
 		Use:   "new",
-		Short: "make a key, and print what a holder caveat names it by",
-		Long: `Make a key, and print what a holder caveat names it by. The private key goes into a
-new file that only its owner can read (PKCS #8 in PEM) and nowhere else; whoever can
-read it can prove it. A token that names the key is of no use without it.
+		Short: "make a key, and print its thumbprint for a holder caveat",
+		Long: `Make a key, and print its thumbprint for a holder caveat. The private key goes only into
+a new file that only its owner can read (PKCS #8 in PEM). Any reader of the file can
+prove the key. A token that names the key is of no use without it.
 
 With --store, the key goes into the TPM or the system's keyring, and the file only says
 so. Every writ command takes such a file. auto tries tpm, keyring and file in this
@@ -77,8 +77,8 @@ order. A TPM has one holder key for each WRIT_TPM_DIR.`,
 func newKeyShow(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show FILE",
-		Short: "print what a holder caveat names a key by",
-		Long:  "Print what a holder caveat names a key by. The private key is not shown.",
+		Short: "print a key's thumbprint for a holder caveat",
+		Long:  "Print a key's thumbprint for a holder caveat. The private key is not shown.",
 		Example: `  writ key new --out agent.key
   writ key show agent.key`,
 		Args: exactArguments("FILE"),
@@ -106,7 +106,7 @@ func holderCaveat(holders []string) (string, error) {
 		if strings.HasPrefix(h, "jkt:") || strings.HasPrefix(h, "x5t:") {
 			k, err := capability.ParseHolderKey(h)
 			if err != nil {
-				return "", &failure{Code: "holder", Message: "--holder " + h + " is no thumbprint", Hint: "it is what writ key show FILE prints"}
+				return "", &failure{Code: "holder", Message: "--holder " + h + " is no thumbprint", Hint: "writ key show FILE prints the thumbprint"}
 			}
 			keys = append(keys, k)
 			continue

@@ -59,8 +59,8 @@ func newKeysRotate(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rotate",
 		Short: "publish the next master key",
-		Long: `Publish the next master key. Nothing is minted with it before every service can
-have it; what was minted before goes on until it ends.`,
+		Long: `Publish the next master key. Nothing is minted with it before every service can have it.
+Earlier tokens stay valid until they end.`,
 		Example: "  writ keys rotate",
 		Args:    noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -111,10 +111,10 @@ is lost, has ended or has leaked. A root token ends after 30 days. The command r
 machine of a node, which may run or be stopped, and takes the node's key file and no
 credential. The audit log shows it.
 
-What the old root tokens were used for stays, but for secrets to join with that are not
-spent. If one was stolen, use --end-others: a root token gets at every key, so each is
-replaced, the CA's too, and every token, credential and secret to join with ends. Clients
-pin the new fingerprint, services are added again, and so is the recovery recipient. Look
+Changes made with the old root tokens stay, but their unused join secrets end. If a root
+token was stolen, use --end-others, because it gives access to every key. Each key is
+then replaced, the CA's too, and every token, credential and join secret ends. Pin the
+new fingerprint in the clients. Add the services and the recovery recipient again. Look
 for nodes that you do not know: writ cluster status.`,
 		Example: `  writ serve --init --data-dir ./data --node-key ./node.key --root-token ./root.token \
     --listen 127.0.0.1:0 > env & node=$!
@@ -205,10 +205,10 @@ func newKeysRecovery(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "recovery",
 		Short: "make a recovery identity, for the configuration of a new authority",
-		Long: `Make a recovery identity: whoever has it can open the cluster key of an authority that
-was formed with its recipient, when every node is lost. Write down what --out holds,
-keep it offline, and delete the file. The recipient on standard output is no secret: it
-goes into the configuration (recovery = "writ-recipient-…").`,
+		Long: `Make a recovery identity. When every node is lost, it opens the cluster key of an
+authority that was formed with its recipient. Write down the content of --out, keep it
+offline, and delete the file. The recipient on standard output is no secret: it goes
+into the configuration (recovery = "writ-recipient-…").`,
 		Example: `  writ keys recovery --out recovery.txt
   writ serve --check --recovery "$(writ keys recovery --out another.txt)" --node-key ./node.key`,
 		Args: noArguments,

@@ -35,7 +35,7 @@ func newMint(a *app) *cobra.Command {
 log before it is printed. It lives 5 minutes unless --ttl says otherwise, and at
 most 15 (for the audience writ, the authority's own, 30 days).
 
-Owner and purpose are required: whoever finds the token must learn whom to ask.`,
+Owner and purpose are required, so that the finder of a token has a person to ask.`,
 		Example: `  writ mint --audience corp --subject agent-42 --owner owner@corp.example --purpose Q3 \
     -c 'action read' -c 'resource files/**' -c 'max-calls 3' > t`,
 		Args: noArguments,

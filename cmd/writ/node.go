@@ -88,7 +88,7 @@ func checkOwner(path string, euid int) error {
 	}
 	if uid, ok := host.Owner(info); ok && euid == 0 && uid != 0 {
 		return &failure{
-			Code: "permission", Message: fmt.Sprintf("%s belongs to user %d, who could not read what root writes there", path, uid),
+			Code: "permission", Message: fmt.Sprintf("%s belongs to user %d, who could not read root's files there", path, uid),
 			Hint: fmt.Sprintf("run the command as that user: sudo -u '#%d' writ …", uid),
 		}
 	}

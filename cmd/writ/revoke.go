@@ -32,15 +32,15 @@ func newRevoke(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "revoke",
 		Short: "revoke a token's branch, a token, or everything of a subject, key or audience",
-		Long: `Revoke the token on standard input: exactly this branch of it and what was derived
-from it. A token as it was issued is its own whole tree. Holding the token is all
-that this needs; with --whole, which reaches the siblings too, the credential must
-allow it. The audit log names the subject of a valid credential, or else of the token.
+		Long: `Revoke the token on standard input: exactly this branch, and the tokens derived from it.
+For a token as it was issued, that is the whole tree. Holding the token is enough.
+--whole also reaches the siblings, and needs a credential that allows it. The audit log
+names the subject of a valid credential, or else of the token.
 
-With --id, --subject, --holder, --device, --for-audience or --epoch nothing is read:
-all that the name stands for is revoked. Subject and audience mean what was issued
-until now; a name that no token has is refused. The credentials of operators, services
-and root take the action revoke-credentials besides.
+With --id, --subject, --holder, --device, --for-audience or --epoch, no token is read,
+and all matching tokens are revoked. Subject and audience match the tokens issued until
+now. A name that no token has is refused. Revoking the credentials of operators,
+services and root also needs the action revoke-credentials.
 
 When the command ends, no service accepts later than its bound from then.`,
 		Example: `  writ mint --audience corp --subject agent-42 --owner owner@corp.example --purpose Q3 > t
@@ -95,7 +95,7 @@ func (o *revokeOptions) named(cmd *cobra.Command) (*revocation.Revocation, error
 		out.Branch, _ = capability.ParseBranchID(o.branch)
 	}
 	if out != nil && (o.whole || o.token.file != "") {
-		return nil, usage(cmd, "%s names what to revoke: no token is read", flags[0])
+		return nil, usage(cmd, "%s names the target: no token is read", flags[0])
 	}
 	return out, o.wellFormed(cmd)
 }

@@ -95,8 +95,8 @@ func newServiceRemove(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "remove NAME",
 		Short: "remove a service and revoke its credentials",
-		Long: `Remove a service and revoke its credentials. It keeps whatever keys it has: if it
-is not trusted any more, rekey its audiences (writ keys rekey).`,
+		Long: `Remove a service and revoke its credentials. It keeps its keys: if it is not trusted any
+more, rekey its audiences (writ keys rekey).`,
 		Example: `  writ service add mail --audience corp > secret
   writ service remove mail`,
 		Args: exactArguments("NAME"),
@@ -119,8 +119,8 @@ func newServiceJoin(a *app) *cobra.Command {
 		Long: `Exchange the join secret on standard input for the service's credential, once. The
 service renews the credential by itself from then on.
 
-With --holder it is good for nothing without that key, and neither is what renews it:
-the service's client names the key's file (WRIT_KEY_FILE).`,
+With --holder, the credential and its renewals work only with that key. The service's
+client names the key's file (WRIT_KEY_FILE).`,
 		Example: `  writ service add web --audience corp > secret
   writ service join web --out web.token --holder "$(writ key new --out web.key)" < secret`,
 		Args: exactArguments("NAME"),
@@ -130,7 +130,7 @@ the service's client names the key's file (WRIT_KEY_FILE).`,
 				return err
 			}
 			if secret = strings.TrimSpace(secret); secret == "" {
-				return &failure{Code: "no_secret", Message: "no join secret given", Hint: "pass what writ service add printed on standard input"}
+				return &failure{Code: "no_secret", Message: "no join secret given", Hint: "pass the output of writ service add on standard input"}
 			}
 			if _, err := os.Lstat(out); err == nil && out != "-" { // check this before the secret is used up
 				return &fs.PathError{Op: "open", Path: out, Err: fs.ErrExist}

@@ -23,8 +23,8 @@ func newTokensList(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "list issued tokens that have not ended, newest first",
-		Long: `List issued tokens that have not ended, newest first. What is listed is no credential.
-A page is as fresh as the node that answered; --after takes the next one.`,
+		Long: `List issued tokens that have not ended, newest first. The list contains no credential. A
+page is as fresh as the node that answered; --after takes the next one.`,
 		Example: `  writ tokens list --audience corp`,
 		Args:    noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -72,8 +72,8 @@ func newTokensShow(a *app) *cobra.Command {
 	var conn connection
 	cmd := &cobra.Command{
 		Use:   "show ID",
-		Short: "show what the registry knows of a token",
-		Long:  "Show what the registry knows of a token. What is shown is no credential.",
+		Short: "show the registry's record of a token",
+		Long:  "Show the registry's record of a token. The record is no credential.",
 		Example: `  writ mint --audience corp --subject agent-42 --owner owner@corp.example --purpose Q3 \
     --output json > t.json
   writ tokens show "$(sed -n 's/.*"id": "\(.*\)".*/\1/p' t.json)"`,
@@ -132,7 +132,7 @@ func newTokensRevoked(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "revoked",
 		Short: "list the revocations in force",
-		Long: `List the revocations in force: until what they name has ended by itself. A page is as
+		Long: `List the revocations in force. Each stays until its tokens have expired. A page is as
 fresh as the node that answered; --after takes the next one.`,
 		Example: "  writ tokens revoked --kind branch",
 		Args:    noArguments,

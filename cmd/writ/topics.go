@@ -14,7 +14,7 @@ type topic struct{ name, short, text string }
 
 // topics are help texts without a command: writ help NAME.
 var topics = []topic{
-	{"exit-codes", "what a command's exit code means", `
+	{"exit-codes", "the meaning of each exit code", `
   0  done; for verify: allow
   1  an error: nothing was decided, or nothing was done; usage errors too
   2  verify only: deny
@@ -97,14 +97,14 @@ A TOML file; a key that is not known is an error. Beside each key, its default.
   rotate_every = "24h"                 how long a master key mints
   keep_uses = "720h"                   how long reported calls are stored: 1h to 9600h
   max_uses_mib = 10240                 how many MiB their files may take
-  recovery = ""                        writ-recipient-…: who can open the cluster key
+  recovery = ""                        writ-recipient-…: it can open the cluster key
                                        offline; set when the authority is formed
   log_level = "info"                   debug, info, warn, error
   log_format = "text"                  text, json
   trace_endpoint = ""                  where spans go: http://127.0.0.1:4318, OTLP over HTTP
   trace_ratio = 0.01                   which part of the calls without a trace begins one
 
-  [[discharger]]                       who discharges third-party caveats
+  [[discharger]]                       a discharger of third-party caveats
   name = "approvals"
   location = "https://approvals.corp.example"
   public_key = "…"                     32 bytes in base64
@@ -177,7 +177,7 @@ and keys give away keys: seal on nodes adds a node, which holds all of them.
 The policy limits tokens further. By default, a credential that no signed-in person is behind
 gets tokens for reading only: writ policy show.
 
-Below is each action, the resources that it can be about, and what it does there. A word in
+Below is each action, with its resources and its effect on them. A word in
 capitals stands for one segment.
 `)
 	action := ""
@@ -200,7 +200,7 @@ capitals stands for one segment.
 
 func helpTopics() []*cobra.Command {
 	var out []*cobra.Command
-	topics := append(slices.Clone(topics), topic{"permissions", "what operators can be allowed to do", permissionsTopic()})
+	topics := append(slices.Clone(topics), topic{"permissions", "the permissions of operators", permissionsTopic()})
 	for _, t := range topics {
 		out = append(out, &cobra.Command{Use: t.name, Short: t.short, Long: sentence(t.short) + "\n" + strings.TrimRight(t.text, "\n")})
 	}

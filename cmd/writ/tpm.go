@@ -26,7 +26,7 @@ const (
 
 func init() {
 	explainers = append([]func(error) *failure{explainTPM}, explainers...)
-	problemHints[api.CodeAttestation] = "the authority's log says why, under the reference; writ device show tells what is known of the device"
+	problemHints[api.CodeAttestation] = "the authority's log says why, under the reference; writ device show prints the device's record"
 	problemHints[api.CodeChallenge] = "begin again"
 }
 

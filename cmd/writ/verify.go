@@ -43,10 +43,9 @@ func newVerify(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "verify",
 		Short: "decide whether a token allows a call, and say why not",
-		Long: `Decide whether a token allows a call, as a service would: with the audience's
-keys, or with --keyless through the authority's answer, and with what is revoked
-at this moment. Nothing is spent unless --spend says so: a max-calls that is spent
-already shows only then.
+		Long: `Decide whether a token allows a call, as a service would, with the current revocations.
+It uses the audience's keys, or with --keyless the authority's answer. Nothing is spent
+without --spend, so only --spend shows that a max-calls is used up.
 
 Exit code 0 is allow, 2 is deny, 1 is an error: nothing was decided.`,
 		Example: `  writ mint --audience corp --subject agent-42 --owner owner@corp.example --purpose Q3 \
@@ -283,7 +282,7 @@ func why(d *decision) string {
 var refusals = map[capability.Code]string{
 	capability.CodeMalformed:         "this is no token",
 	capability.CodeTooLarge:          "it is over a limit of tokens",
-	capability.CodeUnknownKey:        "there is no key for what it says it is: another audience, another authority, or too old",
+	capability.CodeUnknownKey:        "there is no key for its identifier: another audience, another authority, or too old",
 	capability.CodeBadSignature:      "the signature does not match: it was altered, or never issued",
 	capability.CodeRevoked:           "it, or something that it hangs on, was revoked",
 	capability.CodeUnregistered:      "the authority did not issue it",
@@ -291,7 +290,7 @@ var refusals = map[capability.Code]string{
 	capability.CodeNotYetValid:       "it is not valid yet",
 	capability.CodeActionDenied:      "the action is not among those allowed",
 	capability.CodeResourceDenied:    "the resource is not among those allowed",
-	capability.CodeArgumentDenied:    "an argument is outside what is allowed",
+	capability.CodeArgumentDenied:    "an argument is outside the allowed values",
 	capability.CodeServiceDenied:     "the service is not among those allowed",
 	capability.CodeClientDenied:      "the caller's address is not among those allowed",
 	capability.CodeContextDenied:     "the circumstances are not those allowed",
@@ -302,7 +301,7 @@ var refusals = map[capability.Code]string{
 	capability.CodeRateLimited:       "it is used too often; try again later",
 	capability.CodeDischargeRequired: "it needs a discharge that did not come with it",
 	capability.CodeDischargeInvalid:  "a discharge does not verify, is not bound to it, or belongs to nothing",
-	capability.CodeUnknownCaveat:     "a condition is not known, and what is not known denies",
+	capability.CodeUnknownCaveat:     "a condition is not known, and an unknown condition denies",
 	capability.CodeObligation:        "it obliges the service to something that it does not honor (--honor)",
 	capability.CodeApprovalRequired:  "people must approve this call first",
 	capability.CodeNotForwardable:    "it is bound to another hop",

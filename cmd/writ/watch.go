@@ -16,7 +16,7 @@ import (
 )
 
 func newWatch(a *app) *cobra.Command {
-	return group("watch", "see what the detectors found, and say what they do",
+	return group("watch", "see the detectors' findings, and set their actions",
 		newWatchList(a), newWatchResume(a), newWatchSettings(a), newWatchPush(a), newWatchTry(a))
 }
 
@@ -198,7 +198,7 @@ func newWatchTry(a *app) *cobra.Command {
 	var since time.Duration
 	cmd := a.watchCommand(&cobra.Command{
 		Use:   "try FILE",
-		Short: "show what other settings would have found",
+		Short: "show the findings that other settings would give",
 		Long: `Replay the stored calls with the settings in a file. Nothing changes. The
 detectors begin without profiles, so give them a week of calls or more.`,
 		Example: "  writ watch settings > watch.toml\n  writ watch try watch.toml --subject agent-42",

@@ -103,7 +103,7 @@ func (s *stream) end(refusal error) {
 	}
 }
 
-// begin checks what can be checked before any message is read.
+// begin makes the checks that need no message.
 func (s *stream) begin(ctx context.Context, method string) (err error) {
 	if s.mapping, err = s.guard.mapped(ctx, method); err != nil {
 		return err
@@ -250,7 +250,7 @@ func (s *stream) SendMsg(message any) error {
 	switch {
 	case err != nil:
 	case s.grant == nil:
-		refusal := &capability.Refusal{Code: capability.CodeUnavailable, Detail: "the handler sends before it has received what the stream is judged by"}
+		refusal := &capability.Refusal{Code: capability.CodeUnavailable, Detail: "the handler sends before it has received the message that the stream is judged by"}
 		s.failure = s.guard.refuse(s.ServerStream.Context(), s.mapping, refusal)
 		err = s.failure
 	default:

@@ -96,7 +96,7 @@ func run(ctx context.Context, args []string, w io.Writer) error {
 	f.Uint64Var(&b.budget, "budget", 1_000_000, "how `many` calls two guards spend")
 	f.IntVar(&b.live, "live", 1_000_000, "how `many` tokens, and revocations, are live")
 	f.DurationVar(&b.watch, "idle", 20*time.Second, "how `long` the idle cluster is watched")
-	f.BoolVar(&verbose, "v", false, "show what the nodes log")
+	f.BoolVar(&verbose, "v", false, "show the nodes' logs")
 	if err := f.Parse(args); err != nil {
 		return err
 	}

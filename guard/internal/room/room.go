@@ -8,7 +8,7 @@ import (
 	"github.com/writ-dev/writ/internal/share"
 )
 
-// Room bounds a resource in any unit. A caller may take a sixteenth of what is free. It can
+// Room bounds a resource in any unit. A caller may take a sixteenth of the free units. It can
 // begin with one part of any size even if less is free, so that others cannot shut it out, until
 // four times Size are taken. It is safe for concurrent use.
 type Room struct {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// What one caller takes leaves room for twenty others.
+// One caller's share leaves room for twenty others.
 func TestRoom(t *testing.T) {
 	r := &Room{Size: 256}
 	for i := range 21 {
