@@ -180,7 +180,7 @@ func (r ringWithout) Key(_ []byte, epoch, generation uint32) *capability.RootKey
 func (v *vector) run(t *testing.T) {
 	t.Helper()
 	checker := must[*caveats.Checker](t)(caveats.Standard(caveats.Honor("minimal")))
-	budgets := must[*caveats.LocalBudgets](t)(caveats.NewLocalBudgets(16, func() time.Time { return v.Request.Now }))
+	budgets := must[verify.Budgets](t)(caveats.NewLocalBudgets(16, func() time.Time { return v.Request.Now }))
 	key := capability.NewRootKey([32]byte(must[[]byte](t)(hex.DecodeString(v.Key))))
 	verifier := must[*verify.Verifier](t)(verify.New(ringWithout{key, v.NoKey}, []string{"corp"}, checker,
 		verify.WithRevocations(revocation.Static{Set: v.Revoked.set(t)}, 0), verify.WithBudgets(budgets)))

@@ -11,7 +11,15 @@ import (
 	"github.com/writ-dev/writ/capability/verify"
 )
 
-// LocalBudgets is a verify.Budgets for a service without an authority. It counts in this
+// localBudgets counts budgets in this process.
+type localBudgets struct {
+	now func() time.Time
+
+	mu   sync.Mutex
+	left *table[capability.BranchID, uint64] // guarded by mu; calls left, until in Unix milliseconds
+}
+
+// NewLocalBudgets returns a table for a service without an authority. It counts in this
 // process only. Another process, or this one after a restart, counts from zero again, so a
 // max-calls caveat limits only the calls through one process. Use an authority's leases if the
 // limit must be exact.
@@ -19,16 +27,10 @@ import (
 // Its size is bounded. It keeps a budget until the token has expired. When the table is full of
 // live budgets, it refuses tokens with new budgets as unavailable. One subject can use at most
 // a sixteenth of the free space. It is safe for concurrent use.
-type LocalBudgets struct {
-	now func() time.Time
-
-	mu   sync.Mutex
-	left *table[capability.BranchID, uint64] // guarded by mu; calls left, until in Unix milliseconds
-}
-
-// NewLocalBudgets returns a table for at most maxEntries budgets, about 200 bytes each. now is
-// the clock that decides when tokens expire; nil is time.Now.
-func NewLocalBudgets(maxEntries int, now func() time.Time) (*LocalBudgets, error) {
+//
+// The table holds at most maxEntries budgets, about 200 bytes each. now is the clock that
+// decides when tokens expire; nil is time.Now.
+func NewLocalBudgets(maxEntries int, now func() time.Time) (verify.Budgets, error) {
 	if maxEntries < verify.MaxBudgets {
 		return nil, errors.New("caveats: too few entries for the budgets of one token")
 	}
@@ -39,7 +41,7 @@ func NewLocalBudgets(maxEntries int, now func() time.Time) (*LocalBudgets, error
 	if now == nil {
 		now = time.Now
 	}
-	return &LocalBudgets{now: now, left: t}, nil
+	return &localBudgets{now: now, left: t}, nil
 }
 
 // Spend takes one call, or the amount of a unit, from every budget of the path, or from none. It
@@ -48,7 +50,7 @@ func NewLocalBudgets(maxEntries int, now func() time.Time) (*LocalBudgets, error
 // Errors: CodeBudgetExhausted if no call is left, or if the token has expired by the clock of
 // l, even if that clock is set back later. CodeUnavailable if the table or the subject's share
 // of it is full, or if a budget has an owner: only the authority can count that.
-func (l *LocalBudgets) Spend(_ context.Context, p *verify.BudgetPath) (blocked bool, err error) {
+func (l *localBudgets) Spend(_ context.Context, p *verify.BudgetPath) (blocked bool, err error) {
 	if p.Owned {
 		return false, &capability.Refusal{Code: capability.CodeUnavailable, Detail: "a budget with an owner needs the authority's leases"}
 	}
@@ -90,7 +92,7 @@ func (l *LocalBudgets) Spend(_ context.Context, p *verify.BudgetPath) (blocked b
 }
 
 // settle replaces a reservation by the true cost. A budget does not go below zero.
-func (l *LocalBudgets) settle(at []capability.BranchID, reserved, used uint64) {
+func (l *localBudgets) settle(at []capability.BranchID, reserved, used uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, branch := range at {

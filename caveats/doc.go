@@ -143,7 +143,7 @@
 // # What is counted, and where
 //
 // max-calls is counted by the verifier's verify.Budgets: exactly across verifiers with an
-// authority's leases, or in one process with LocalBudgets. max-rate is a token bucket at the
+// authority's leases, or in one process with NewLocalBudgets. max-rate is a token bucket at the
 // verifier that receives the call: N calls at once, refilled evenly over D. So k verifiers
 // admit k times as many calls. A call that is refused for its budget, or by another bucket,
 // takes no token from a bucket.

@@ -239,8 +239,8 @@ func TestLocalBudgets(t *testing.T) {
 	spend(capability.CodeUnavailable, path(long, 4, 1, 5, 1))    // room for only one, so it takes neither
 	spend(nil, path(time.Second, 4, 1))
 	spend(capability.CodeUnavailable, path(long, 5, 1))
-	if len(l.left.entries) != 4 {
-		t.Errorf("%d budgets", len(l.left.entries))
+	if len(l.(*localBudgets).left.entries) != 4 {
+		t.Errorf("%d budgets", len(l.(*localBudgets).left.entries))
 	}
 	now = now.Add(time.Second + stepBack)
 	spend(nil, path(long, 5, 1)) // 4 has expired

@@ -104,7 +104,7 @@ type Config struct {
 	TokenSource func(ctx context.Context) (string, error)
 
 	// Prover proves possession of the key that the credential is bound to (holder
-	// caveat): a *pop.Key, or a *pop.Session of one. nil: none. Alternatively, KeyFile
+	// caveat): a *pop.Key, or pop.NewSession of one. nil: none. Alternatively, KeyFile
 	// is a file with the key (pop.WriteKeyFile). It is read once.
 	Prover  pop.Signer
 	KeyFile string

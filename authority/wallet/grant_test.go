@@ -2,6 +2,8 @@ package wallet_test
 
 import (
 	"context"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -52,7 +54,7 @@ func TestAttestedGrant(t *testing.T) {
 	for _, sessions := range []bool{true, false} {
 		setPolicy(sessions, "apple:T/I", "desk")
 		run = open()
-		_, session := run.Signer().(*pop.Session)
+		session := strings.HasPrefix(fmt.Sprint(run.Signer()), "(session of ")
 		if status, code, _ := r.answer(run.Client(audience).Get(r.url + "/files/q3")); status != 200 || session != sessions {
 			t.Errorf("%d %s, with a session key: %v", status, code, session)
 		}

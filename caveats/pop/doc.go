@@ -72,7 +72,7 @@
 //
 // # Session keys
 //
-// A key in a TPM takes tens of milliseconds for a signature. With a Session, it signs a second
+// A key in a TPM takes tens of milliseconds for a signature. With NewSession, it signs a second
 // key, in memory, for at most five minutes, and that key signs the calls. The proof then has
 // one more member in its header, "dev.writ/session". This is a JWS of typ writ-session+jwt. Its
 // jwk is the holder's key, and its claims are iat, exp (at most 300 s later), and cnf with the
@@ -97,7 +97,6 @@
 // # Keeping a key
 //
 // A key that the process generates at its start (GenerateKey) is never on disk. A key file has
-// mode 0600, and is refused if others can access it (WriteKeyFile, ReadKeyFile). On Linux,
-// HardenProcess protects the memory from core dumps and from debuggers of the same user. Root
+// mode 0600, and is refused if others can access it (WriteKeyFile, ReadKeyFile). Root
 // can read every key except one in a TPM.
 package pop

@@ -39,7 +39,7 @@ type Call struct {
 // Format omits the token, for every verb.
 func (c Call) Format(f fmt.State, _ rune) { fmt.Fprint(f, c.Method+" "+c.URI) }
 
-// Signer makes proofs. A *Key signs them directly. A *Session signs them with a short-lived
+// Signer makes proofs. A *Key signs them directly. A session signs them with a short-lived
 // key, which the holder's key has signed.
 type Signer interface {
 	// HolderKey returns the key in the form of a holder caveat.
@@ -105,9 +105,6 @@ func NewKey(s crypto.Signer) (*Key, error) {
 
 // Algorithm returns the key's algorithm.
 func (k *Key) Algorithm() Algorithm { return k.public.alg }
-
-// Public returns the public key, an ed25519.PublicKey or an *ecdsa.PublicKey.
-func (k *Key) Public() crypto.PublicKey { return k.signer.Public() }
 
 // HolderKey returns "jkt:" and the key's thumbprint (RFC 7638).
 func (k *Key) HolderKey() capability.HolderKey {

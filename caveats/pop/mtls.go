@@ -40,7 +40,7 @@ func ClientCertificate(key *Key, now time.Time, lifetime time.Duration) (tls.Cer
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key.signer)
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.signer.Public(), key.signer)
 	if err != nil {
 		return tls.Certificate{}, fmt.Errorf("pop: %w", err)
 	}

@@ -18,13 +18,8 @@ const sessionType = "writ-session+jwt"
 // maxSession is the longest lifetime of a session key.
 const maxSession = 5 * time.Minute
 
-// Session makes proofs with its own key in memory. A slow or remote key signs that session key
-// for at most 5 minutes. This is weaker than the key itself: an attacker who reads the
-// process's memory can make proofs until the session ends. So these proofs are marked, and a
-// service (Config.RefuseSessions) or a token (`context pop is direct`) can refuse them. A
-// Session renews itself when a call needs it. It is safe for concurrent use, and prints
-// redacted.
-type Session struct {
+// sessionSigner is the Signer of NewSession.
+type sessionSigner struct {
 	key      *Key
 	lifetime time.Duration
 	now      func() time.Time
@@ -35,26 +30,32 @@ type Session struct {
 	ends      time.Time
 }
 
-// NewSession returns a session of key. The longest lifetime is 5 minutes; 0 or more than that
-// means 5 minutes. If now is nil, it uses time.Now. It signs nothing before the first call.
-func NewSession(key *Key, lifetime time.Duration, now func() time.Time) *Session {
+// NewSession returns a Signer with its own key in memory. The given key, which may be slow or
+// remote, signs that session key. This is weaker than the key itself: an attacker who reads the
+// process's memory can make proofs until the session ends. So these proofs are marked, and a
+// service (Config.RefuseSessions) or a token (`context pop is direct`) can refuse them.
+//
+// The longest lifetime is 5 minutes; 0 or more than that means 5 minutes. If now is nil, it uses
+// time.Now. The Signer signs nothing before the first call, and renews the session when a call
+// needs it. It is safe for concurrent use, and prints redacted.
+func NewSession(key *Key, lifetime time.Duration, now func() time.Time) Signer {
 	if lifetime <= 0 || lifetime > maxSession {
 		lifetime = maxSession
 	}
 	if now == nil {
 		now = time.Now
 	}
-	return &Session{key: key, lifetime: lifetime, now: now}
+	return &sessionSigner{key: key, lifetime: lifetime, now: now}
 }
 
 // HolderKey returns that of the key which signs the sessions.
-func (s *Session) HolderKey() capability.HolderKey { return s.key.HolderKey() }
+func (s *sessionSigner) HolderKey() capability.HolderKey { return s.key.HolderKey() }
 
 // Format shows only the public key, for every verb.
-func (s *Session) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "(session of %v)", s.key) }
+func (s *sessionSigner) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "(session of %v)", s.key) }
 
 // Prove implements Signer.
-func (s *Session) Prove(_ context.Context, c Call) (string, error) {
+func (s *sessionSigner) Prove(_ context.Context, c Call) (string, error) {
 	if c.Issued.IsZero() {
 		c.Issued = s.now()
 	}
@@ -66,7 +67,7 @@ func (s *Session) Prove(_ context.Context, c Call) (string, error) {
 }
 
 // renewed returns a session key that is valid for some time, and its statement.
-func (s *Session) renewed() (*Key, string, error) {
+func (s *sessionSigner) renewed() (*Key, string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.now()

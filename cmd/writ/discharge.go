@@ -15,7 +15,6 @@ import (
 	"github.com/writ-dev/writ/authority/client"
 	"github.com/writ-dev/writ/authority/wallet"
 	"github.com/writ-dev/writ/capability"
-	"github.com/writ-dev/writ/caveats/pop"
 )
 
 type dischargeOptions struct {
@@ -120,7 +119,7 @@ func (a *app) discharge(cmd *cobra.Command, o *dischargeOptions) error {
 	}
 	if o.watch {
 		// This process keeps running, with discharges and a credential in its memory.
-		if err := pop.HardenProcess(); err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		if err := hardenIfSupported(); err != nil {
 			return err
 		}
 		err := w.Watch(cmd.Context(), token, each)

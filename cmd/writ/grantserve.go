@@ -67,7 +67,7 @@ func (a *app) grantServe(cmd *cobra.Command, o *grantServeOptions) (err error) {
 	case (o.socket == "") == (o.out == ""), (o.out == "") != (o.holder == ""):
 		return usage(cmd, "use --socket, or --out with --holder")
 	}
-	if err := pop.HardenProcess(); err != nil && !errors.Is(err, errors.ErrUnsupported) {
+	if err := hardenIfSupported(); err != nil {
 		return err
 	}
 	ctx := cmd.Context()

@@ -19,7 +19,6 @@ import (
 	"github.com/writ-dev/writ/authority/client"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability/revocation"
-	"github.com/writ-dev/writ/caveats/pop"
 	"github.com/writ-dev/writ/guard/gateway"
 	"github.com/writ-dev/writ/guard/gateway/description"
 )
@@ -29,7 +28,7 @@ var byNode = authority.Call{Caller: authority.Caller{Name: state.SystemActor}}
 
 // serveLocal is the background process. It serves until ctx ends.
 func (a *app) serveLocal(ctx context.Context, h localHome) (err error) {
-	if err := pop.HardenProcess(); err != nil && !errors.Is(err, errors.ErrUnsupported) {
+	if err := hardenIfSupported(); err != nil {
 		return err
 	}
 	unlock, err := lockDev(h.dir())

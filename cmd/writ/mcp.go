@@ -14,8 +14,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/writ-dev/writ/caveats/pop"
 	"github.com/writ-dev/writ/guard/gateway/mcpproxy"
+	"github.com/writ-dev/writ/internal/harden"
 	"github.com/writ-dev/writ/internal/local"
 )
 
@@ -57,7 +57,7 @@ func (a *app) mcpConnect(cmd *cobra.Command, o *mcpConnectOptions, endpoint stri
 	if err != nil || u.Host == "" || u.User != nil || u.Scheme != "https" && u.Scheme != "http" {
 		return usage(cmd, "URL is written like https://tools.corp.example/mcp")
 	}
-	if err := cmp.Or(o.check(cmd), harden()); err != nil {
+	if err := cmp.Or(o.check(cmd), hardenIfSupported()); err != nil {
 		return err
 	}
 	log := (&config{}).logger(a.stderr)
@@ -94,9 +94,9 @@ func (a *app) mcpConnect(cmd *cobra.Command, o *mcpConnectOptions, endpoint stri
 	return a.serveMCPClient(cmd.Context(), endpoint, local.Extending(run.Transport(o.audience, base)), log)
 }
 
-// harden keeps other processes of the user out of this one's memory, where the system can.
-func harden() error {
-	if err := pop.HardenProcess(); !errors.Is(err, errors.ErrUnsupported) {
+// hardenIfSupported keeps other processes of the user out of this one's memory, where the system can.
+func hardenIfSupported() error {
+	if err := harden.Process(); !errors.Is(err, errors.ErrUnsupported) {
 		return err
 	}
 	return nil

@@ -196,7 +196,7 @@ func (o *mcpWrapOptions) service(ctx context.Context, a *app) (*client.Client, e
 
 func (a *app) mcpWrap(cmd *cobra.Command, o *mcpWrapOptions, args []string) (err error) {
 	o.conn.noLogin = !o.conn.configured(a) // a login is no credential for the guard
-	if err := cmp.Or(o.check(cmd, args, !o.conn.configured(a)), harden()); err != nil {
+	if err := cmp.Or(o.check(cmd, args, !o.conn.configured(a)), hardenIfSupported()); err != nil {
 		return err
 	}
 	ctx, stop := context.WithCancelCause(cmd.Context())

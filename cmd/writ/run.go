@@ -19,7 +19,6 @@ import (
 
 	"github.com/writ-dev/writ/authority/client"
 	"github.com/writ-dev/writ/authority/grant"
-	"github.com/writ-dev/writ/caveats/pop"
 	"github.com/writ-dev/writ/internal/confine"
 	"github.com/writ-dev/writ/internal/local"
 )
@@ -145,7 +144,7 @@ func (a *app) runCommand(cmd *cobra.Command, o *runOptions, args []string) (int,
 	if err != nil {
 		return 0, &failure{Code: "not_found", Message: strings.TrimPrefix(err.Error(), "exec: "), Hint: "check the command after --"}
 	}
-	if err := pop.HardenProcess(); err != nil && !errors.Is(err, errors.ErrUnsupported) {
+	if err := hardenIfSupported(); err != nil {
 		return 0, err
 	}
 	var learn func(local.Call)

@@ -5,7 +5,7 @@
 // each time. The holder key is random. It is a child of a storage key in the owner's hierarchy,
 // and is stored as a blob that only this TPM can load. TPM2_Clear makes the blob useless.
 //
-// Hardware TPMs make only a few signatures a second. If that is too slow, put a pop.Session in
+// Hardware TPMs make only a few signatures a second. If that is too slow, put a session in
 // front of the key:
 //
 //	h, err := holder.Open(holder.Config{Dir: dir})
