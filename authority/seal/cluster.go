@@ -125,25 +125,6 @@ func (k *ClusterKey) Open(l Label, sealed []byte) ([]byte, error) {
 	return plaintext, nil
 }
 
-// SealSecret seals a secret as [ClusterKey.Seal] does.
-func (k *ClusterKey) SealSecret(rand io.Reader, l Label, s *Secret) (sealed []byte, err error) {
-	err = s.box.use(func(key []byte) error {
-		sealed, err = k.Seal(rand, l, key)
-		return err
-	})
-	return sealed, err
-}
-
-// OpenSecret opens a sealed secret. A value of another length is [ErrMalformed].
-func (k *ClusterKey) OpenSecret(l Label, sealed []byte) (*Secret, error) {
-	plaintext, err := k.Open(l, sealed)
-	if err != nil {
-		return nil, err
-	}
-	defer clear(plaintext)
-	return SecretFromBytes(plaintext)
-}
-
 func newGCM(key []byte) (cipher.AEAD, error) {
 	block, err := aes.NewCipher(key)
 	if err != nil {

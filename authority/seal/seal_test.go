@@ -127,19 +127,9 @@ func TestSealRefuses(t *testing.T) {
 }
 
 func TestSecrets(t *testing.T) {
-	k := value(NewClusterKey(rand.Reader))(t)
-	s := value(NewSecret(rand.Reader))(t)
-	sealed := value(k.SealSecret(rand.Reader, testLabel, s))(t)
-	again := value(k.OpenSecret(testLabel, sealed))(t)
-	if a, b := value(s.Expose())(t), value(again.Expose())(t); !bytes.Equal(a, b) || len(a) != KeySize {
+	a := value(value(NewSecret(rand.Reader))(t).Expose())(t)
+	if b := value(value(SecretFromBytes(a))(t).Expose())(t); !bytes.Equal(a, b) || len(a) != KeySize {
 		t.Error("secret changed on its way")
-	}
-	if _, err := k.OpenSecret(otherLabels["epoch"], sealed); !errors.Is(err, ErrRefused) {
-		t.Errorf("another epoch: %v", err)
-	}
-	short := value(k.Seal(rand.Reader, testLabel, []byte("short")))(t)
-	if _, err := k.OpenSecret(testLabel, short); !errors.Is(err, ErrMalformed) {
-		t.Errorf("a sealed value that is no secret: %v", err)
 	}
 	for _, size := range []int{0, 31, 33} {
 		if _, err := SecretFromBytes(make([]byte, size)); !errors.Is(err, ErrMalformed) {

@@ -9,10 +9,9 @@ import (
 
 // Limits of a record's lists.
 const (
-	maxActors      = 16
-	maxHolders     = 64
-	maxAgent       = 2 << 10 // bytes
-	maxCaveatWords = 64
+	maxActors  = 16
+	maxHolders = 64
+	maxAgent   = 2 << 10 // bytes
 )
 
 // requestRecord stores the result of a request that created no record of its own.
