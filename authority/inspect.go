@@ -51,3 +51,15 @@ func (a *Authority) verifier(keys verify.Keys, audience string, checker *caveats
 	return verify.New(keys, []string{audience}, checker,
 		verify.WithRevocations(a.fresh.Revocations(a.machine.Revocations()), 0), verify.WithRegistry(registry{a.machine}))
 }
+
+// inspected takes the result of capability.Parse or Decode, and adds the token's unverified content.
+func inspected(t *capability.Token, err error) (*capability.Token, *capability.Inspection, error) {
+	var in *capability.Inspection
+	if err == nil {
+		in, err = t.Inspect()
+	}
+	if err != nil {
+		return nil, nil, serviceError(err)
+	}
+	return t, in, nil
+}

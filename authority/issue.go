@@ -479,13 +479,9 @@ func (a *Authority) Derive(ctx context.Context, c Call, req *api.DeriveRequest) 
 }
 
 func (a *Authority) prepareDerive(ctx context.Context, c Call, req *api.DeriveRequest) (*minting, error) {
-	set, err := capability.Parse(req.Token)
+	set, in, err := inspected(capability.Parse(req.Token))
 	if err != nil {
-		return nil, serviceError(err)
-	}
-	in, err := set.Inspect()
-	if err != nil {
-		return nil, serviceError(err)
+		return nil, err
 	}
 	id := &in.Identifier
 	service, ok := a.service(c.Caller)

@@ -55,13 +55,9 @@ func (a *Authority) prepareLease(c Call, req *api.LeaseRequest) (*state.Lease, e
 	if req.Want == 0 {
 		return nil, invalid("want: at least 1")
 	}
-	t, err := capability.Decode(req.Macaroon)
+	t, in, err := inspected(capability.Decode(req.Macaroon))
 	if err != nil {
-		return nil, serviceError(err)
-	}
-	in, err := t.Inspect()
-	if err != nil {
-		return nil, serviceError(err)
+		return nil, err
 	}
 	id := &in.Identifier
 	if len(in.Discharges) > 0 {
@@ -182,13 +178,9 @@ func (a *Authority) Registered(ctx context.Context, c Caller, req *api.Registere
 // audience. The answer names points of the chain by their branch ids, and never contains a
 // signature.
 func (a *Authority) Verify(ctx context.Context, c Caller, req *api.VerifyRequest) (*api.VerifyResponse, error) {
-	t, err := capability.Decode(req.Set)
+	_, in, err := inspected(capability.Decode(req.Set))
 	if err != nil {
-		return nil, serviceError(err)
-	}
-	in, err := t.Inspect()
-	if err != nil {
-		return nil, serviceError(err)
+		return nil, err
 	}
 	if err := a.Entitled(c, in.Identifier.Audience); err != nil {
 		return nil, &api.Error{Code: capability.CodeUnknownKey}

@@ -170,13 +170,9 @@ func (a *Authority) RevokeSelf(ctx context.Context, c Call, permitted bool, req 
 	if req.Whole {
 		return nil, invalid("whole: needs a credential that may revoke the token")
 	}
-	t, err := capability.Parse(req.Token)
+	t, in, err := inspected(capability.Parse(req.Token))
 	if err != nil {
-		return nil, serviceError(err)
-	}
-	in, err := t.Inspect()
-	if err != nil {
-		return nil, serviceError(err)
+		return nil, err
 	}
 	id := &in.Identifier
 	branches, err := a.verifyChain(t, id)
@@ -231,13 +227,9 @@ func (a *Authority) RevokeSelf(ctx context.Context, c Call, permitted bool, req 
 // names a token by presenting it. The token must be registered: a service can write the id of any
 // token into one of its own audience.
 func (a *Authority) TokenIdentity(text string) (*capability.Identifier, error) {
-	t, err := capability.Parse(text)
+	t, in, err := inspected(capability.Parse(text))
 	if err != nil {
-		return nil, serviceError(err)
-	}
-	in, err := t.Inspect()
-	if err != nil {
-		return nil, serviceError(err)
+		return nil, err
 	}
 	branches, err := a.verifyChain(t, &in.Identifier)
 	if err != nil {
