@@ -242,12 +242,8 @@ func (p *Proposer) next() *Change {
 		p.held = nil
 		return c
 	}
-	for _, q := range p.queues {
-		select {
-		case c := <-q:
-			return c
-		default:
-		}
+	if c := p.waiting(); c != nil {
+		return c
 	}
 	select {
 	case c := <-p.queues[LaneRevoke]:
