@@ -41,6 +41,7 @@ type tokenEntry struct {
 	issuer                    uint32 // position in tokenIndex.issuers
 	exchanged                 uint32 // tokens and run grants below a grant: see countExchange
 	actor                     uint32 // actorHash of the workload that brought the subject's token; 0: none
+	further                   uint32 // its list in tokenIndex.further; 0: none
 	budgets                   uint16
 	admitted                  bool // see TokenRecord.Admitted
 	everybody                 bool // a session or an approver's credential, which any person can get
@@ -55,6 +56,7 @@ type tokenIndex struct {
 	byID     map[capability.TokenID]uint32
 	requests map[name16]uint32
 	parents  map[uint32]struct{} // slots of tokens with children
+	further  furtherTraits
 
 	admitted map[name16]int // number of tokens, by person or workload
 	issuers  []issuer
@@ -136,7 +138,7 @@ func (t *tokenIndex) add(r *TokenRecord) {
 		notAfter: r.NotAfter, keep: keepUntil(r), epoch: r.Epoch, generation: r.Generation,
 		holders: len(r.Holders) > 0, used: true, grant: len(r.Grant) > 0, issuer: t.issued(issuer),
 		admitted: r.Admitted() != capability.TokenID{}, everybody: r.IsSession(),
-		parentHolders: r.Parent != nil && len(r.Parent.Holders) > 0, traits: traitsOf(r),
+		parentHolders: r.Parent != nil && len(r.Parent.Holders) > 0, traits: traitsOf(r), further: t.further.add(r),
 	}
 	if ad := r.AsAdmission(); ad != nil {
 		e.everybody = e.everybody || ad.Role == "approver" // trust.Approver
@@ -212,6 +214,7 @@ func (t *tokenIndex) remove(id capability.TokenID) {
 		}
 	}
 	delete(t.byID, id)
+	t.further.remove(e.further)
 	t.ended(e.issuer)
 	t.slots[slot] = tokenEntry{}
 	t.free = append(t.free, slot)

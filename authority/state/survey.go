@@ -17,13 +17,12 @@ import (
 // A survey counts live tokens for people. It reads the index in memory, in short steps, so commands
 // are applied meanwhile. No command depends on its results.
 const (
-	surveyStep    = 1 << 12 // slots under one lock
-	levelLines    = 50
-	treeLines     = 200
-	treeDepth     = 4
-	treeChildren  = 1 << 15 // that one tree visits below its top level
-	tallyLines    = 2048    // in memory, before the older ones are dropped
-	branchRecords = 2048    // that are read to find the tokens derived from a branch
+	surveyStep   = 1 << 12 // slots under one lock
+	levelLines   = 50
+	treeLines    = 200
+	treeDepth    = 4
+	treeChildren = 1 << 15 // that one tree visits below its top level
+	tallyLines   = 2048    // in memory, before the older ones are dropped
 )
 
 // traitSeed is secret, so a caller cannot hide a token in the line of harmless ones.
@@ -49,6 +48,63 @@ func traitsOf(r *TokenRecord) (t traits) {
 	}
 	t.shape = uint32(trait(r.Audience) ^ hashCaveats(r.Unsigned))
 	return t
+}
+
+// These prefixes keep the kinds of further traits apart. A device and an only key have none.
+const (
+	furtherAgent = "agent "
+	oneOfKeys    = "key "
+)
+
+// furtherTraits has hashes of the devices, keys and agents that traits has no room for. Few tokens
+// have any.
+type furtherTraits struct {
+	lists [][]uint64
+	free  []uint32
+}
+
+// add returns the number of the record's list, from 1, or 0 if it needs none.
+func (f *furtherTraits) add(r *TokenRecord) (number uint32) {
+	var list []uint64
+	note := func(prefix string, names []string, from int) {
+		for _, name := range names[min(from, len(names)):] {
+			list = append(list, trait(prefix+name))
+		}
+	}
+	note("", r.Devices, 1)
+	note(furtherAgent, r.Agents, 1)
+	if len(r.Holders) > 1 {
+		note(oneOfKeys, r.Holders, 0)
+	} else if len(r.Devices) > 0 {
+		note("", r.Holders, 0)
+	}
+	switch last := len(f.free) - 1; {
+	case list == nil:
+	case last >= 0:
+		number, f.free = f.free[last], f.free[:last]
+		f.lists[number-1] = list
+	default:
+		f.lists = append(f.lists, list)
+		number = uint32(len(f.lists))
+	}
+	return number
+}
+
+func (f *furtherTraits) remove(number uint32) {
+	if number != 0 {
+		f.lists[number-1], f.free = nil, append(f.free, number)
+	}
+}
+
+func (m *memory) furtherOf(e *tokenEntry) []uint64 {
+	if e.further == 0 {
+		return nil
+	}
+	return m.tokens.further.lists[e.further-1]
+}
+
+func (m *memory) hasTrait(e *tokenEntry, hash uint64) bool {
+	return e.binding == hash || slices.Contains(m.furtherOf(e), hash)
 }
 
 // hashCaveats hashes the first field of each caveat of a macaroon: its condition, or its third
@@ -128,6 +184,11 @@ func (m *Machine) newSurvey(now int64) *survey {
 func (s *survey) live(mem *memory, e *tokenEntry) bool {
 	if e.notAfter <= s.now || e.audience == s.admin && mem.isBygone(e.id) {
 		return false
+	}
+	for _, b := range mem.furtherOf(e) {
+		if s.suspect(b) != 0 && capability.TokenID(e.id).Millis() <= s.bindings[b] {
+			return false
+		}
 	}
 	if s.suspect(endBits(e.id))|s.suspect(endBits(e.subject))|s.suspect(endBits(e.audience))|s.suspect(uint64(e.epoch))|s.suspect(e.binding) == 0 {
 		return true
@@ -347,61 +408,66 @@ func (m *Machine) Top(id capability.TokenID) (*TokenRecord, error) {
 
 // target returns a function that selects the tokens which a revocation names, or else those of an
 // agent.
-func (m *Machine) target(r *revocation.Revocation, agent string) (func(*tokenEntry) bool, error) {
+func (s *survey) target(r *revocation.Revocation, agent string) (func(*memory, *tokenEntry) bool, error) {
 	switch r.Kind {
 	case revocation.Token:
-		return func(e *tokenEntry) bool { return e.id == r.Token }, nil
+		return func(_ *memory, e *tokenEntry) bool { return e.id == r.Token }, nil
 	case revocation.Branch:
-		return m.branchTarget(r)
+		return s.branchTarget(r)
 	case revocation.Subject:
 		subject := nameHash(r.Subject)
-		return func(e *tokenEntry) bool { return e.involves(subject) }, nil
+		return func(_ *memory, e *tokenEntry) bool { return e.involves(subject) }, nil
 	case revocation.Device:
 		device := trait(r.Device)
-		return func(e *tokenEntry) bool { return e.binding == device }, nil
+		return func(mem *memory, e *tokenEntry) bool { return mem.hasTrait(e, device) }, nil
 	}
-	hash := uint32(trait(agent))
-	return func(e *tokenEntry) bool { return e.agent == hash }, nil
+	first, further := uint32(trait(agent)), trait(furtherAgent+agent)
+	return func(mem *memory, e *tokenEntry) bool { return e.agent == first || mem.hasTrait(e, further) }, nil
 }
 
 // branchTarget selects the children that were derived through a branch. It selects the token itself
-// if the branch is its issued one, or if it has too many children to read.
-func (m *Machine) branchTarget(r *revocation.Revocation) (func(*tokenEntry) bool, error) {
-	var children []capability.TokenID
-	var few bool
-	m.read(func(mem *memory) { children, few = mem.tokens.children(r.Token, branchRecords) })
-	if tail, _, _ := m.Registered(r.Token); tail == r.Branch || !few {
-		return func(e *tokenEntry) bool { return e.id == r.Token }, nil
+// if the branch is its issued one.
+func (s *survey) branchTarget(r *revocation.Revocation) (func(*memory, *tokenEntry) bool, error) {
+	if tail, _, _ := s.m.Registered(r.Token); tail == r.Branch {
+		return func(_ *memory, e *tokenEntry) bool { return e.id == r.Token }, nil
 	}
+	var children []capability.TokenID
+	s.steps(func(mem *memory, slots []tokenEntry) {
+		for i := range slots {
+			if e := &slots[i]; e.parent != 0 && mem.tokens.slots[e.parent].id == r.Token && e.notAfter > s.now {
+				children = append(children, e.id)
+			}
+		}
+	})
 	through := make(map[capability.TokenID]bool)
 	for _, id := range children {
-		child, err := m.Token(id)
+		child, err := s.m.Token(id)
 		if err != nil {
 			return nil, err
 		}
 		through[id] = child != nil && slices.Contains(child.Parent.Branches, r.Branch)
 	}
-	return func(e *tokenEntry) bool { return e.parent != 0 && through[e.id] }, nil
+	return func(_ *memory, e *tokenEntry) bool { return e.parent != 0 && through[e.id] }, nil
 }
 
 // Impact counts the tokens that a revocation of a token, branch, subject or device would end at now
 // (Unix ms). If r has no kind, it counts those of an agent. recent has the latest calls.
 func (m *Machine) Impact(r *revocation.Revocation, agent string, recent []api.Use, now int64) (*api.Impact, error) {
-	named, err := m.target(r, agent)
+	s := m.newSurvey(now)
+	named, err := s.target(r, agent)
 	if err != nil {
 		return nil, err
 	}
-	var deviceKey uint64
+	var deviceKey, amongKeys uint64
 	if id, err := capability.ParseDeviceID(r.Device); err == nil {
 		if d, err := m.Device(id); err != nil {
 			return nil, err
 		} else if d != nil {
-			deviceKey = trait(d.Holder)
+			deviceKey, amongKeys = trait(d.Holder), trait(oneOfKeys+d.Holder)
 		}
 	}
-	s := m.newSurvey(now)
 	ends := func(mem *memory, e *tokenEntry) bool {
-		for above := e; !named(above); above = &mem.tokens.slots[above.parent] {
+		for above := e; !named(mem, above); above = &mem.tokens.slots[above.parent] {
 			if above.parent == 0 {
 				return false
 			}
@@ -414,7 +480,7 @@ func (m *Machine) Impact(r *revocation.Revocation, agent string, recent []api.Us
 			e := &slots[i]
 			switch {
 			case !ends(mem, e):
-				if deviceKey != 0 && e.binding == deviceKey && s.live(mem, e) {
+				if deviceKey != 0 && (mem.hasTrait(e, deviceKey) || mem.hasTrait(e, amongKeys)) && s.live(mem, e) {
 					impact.WithKey++
 				}
 				continue

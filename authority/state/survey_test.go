@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/writ-dev/writ/capability"
+	"github.com/writ-dev/writ/capability/revocation"
 )
 
 // crowd returns a machine with n tokens in its index, oldest first. They end at 2000.
@@ -57,6 +58,17 @@ func TestTreeBoundsALevel(t *testing.T) {
 	_, total, next := m.Tree(TreeQuery{Parent: crowdID(0)}, 0)
 	if rest, _, end := m.Tree(TreeQuery{Parent: crowdID(0), Before: next}, 0); total != 60 || len(rest) != 10 || end != (capability.TokenID{}) {
 		t.Errorf("%d children, %d on the second page", total, len(rest))
+	}
+}
+
+func TestImpactKnowsEachAgent(t *testing.T) {
+	m := crowd(t, 3, func(i int, r *TokenRecord) { r.Agents = []string{"a", "b", "c"}[:i+1] })
+	m.mem.tokens.remove(crowdID(1))
+	m.mem.tokens.add(&TokenRecord{ID: crowdID(3), NotAfter: 2000, Agents: []string{"d", "c"}})
+	for agent, want := range map[string]int{"a": 2, "b": 1, "c": 2, "d": 1, "e": 0} {
+		if got := must(m.Impact(new(revocation.Revocation), agent, nil, 0)).Tokens; got != want {
+			t.Errorf("%s: %d tokens, want %d", agent, got, want)
+		}
 	}
 }
 
