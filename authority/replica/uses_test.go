@@ -21,7 +21,11 @@ func TestReportsAreRepeatedThenDropped(t *testing.T) {
 			if down.Load() {
 				return &api.Error{Code: api.CodeOverloaded, Status: 429}
 			}
-			taken = append(taken, fmt.Sprintf("batch %d: %d calls, %d dropped", b.Sequence, b.Rows[0].Count, b.Dropped))
+			var calls uint32
+			for _, r := range b.Rows {
+				calls += r.Count
+			}
+			taken = append(taken, fmt.Sprintf("batch %d: %d calls, %d dropped", b.Sequence, calls, b.Dropped))
 			return nil
 		}}
 		ctx, stop := context.WithCancel(t.Context())
@@ -36,11 +40,14 @@ func TestReportsAreRepeatedThenDropped(t *testing.T) {
 		step(true, 1, time.Minute)
 		step(true, 2, time.Minute)
 		step(false, 0, time.Minute)
-		step(true, 3, time.Hour)
+		step(true, 3, 7*time.Minute)
+		step(false, 0, time.Minute)
+		step(true, 5, 12*time.Minute) // the notice of the drop is dropped too
 		step(false, 4, 0)
 		stop()
 		synctest.Wait()
-		if want := []string{"batch 1: 1 calls, 0 dropped", "batch 2: 2 calls, 0 dropped", "batch 4: 4 calls, 3 dropped"}; !slices.Equal(taken, want) {
+		if want := []string{"batch 1: 1 calls, 0 dropped", "batch 2: 2 calls, 0 dropped", "batch 4: 0 calls, 3 dropped",
+			"batch 7: 0 calls, 5 dropped", "batch 8: 4 calls, 0 dropped"}; !slices.Equal(taken, want) {
 			t.Errorf("%q", taken)
 		}
 	})

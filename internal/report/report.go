@@ -125,18 +125,26 @@ func Network(a netip.Addr) netip.Prefix {
 
 // The arguments of a row with versions. "writ trace --undo" reads them.
 const (
-	ArgKind = "kind" // one of the kinds below
-	ArgRef  = "ref"
-	ArgURL  = "url"
+	ArgKind    = "kind" // one of the kinds below
+	ArgRef     = "ref"
+	ArgURL     = "url"
+	ArgCreated = "created" // an id or a URL, from the answer
+
+	// CallersArguments precedes the arguments that the caller chose. They may have the names above.
+	CallersArguments = "&&"
 
 	KindPush        = "push"        // the versions are commits of a ref
 	KindUnconfirmed = "unconfirmed" // a push whose result the upstream did not state
 	KindCommit      = "commit"      // an API made the commit After
 	KindObject      = "object"      // the versions are version ids of S3
 	KindETag        = "etag"
+	KindAnswer      = "answer"   // a POST or a tool: only its answer has facts
+	KindMutation    = "mutation" // GraphQL: the caller chose the fields of the answer
 
 	// Absent is the version of a resource that does not exist.
 	Absent = "none"
 	// Unknown is the version after a write whose answer did not come or had no version.
 	Unknown = "unknown"
+	// Lost is the version after writes whose versions did not fit into the table.
+	Lost = "lost"
 )

@@ -70,6 +70,31 @@ func TestFullTableCountsDroppedCalls(t *testing.T) {
 	}
 }
 
+func TestFoldedWritesStayWrites(t *testing.T) {
+	table, counts := NewTable(), make(map[string]uint32)
+	for _, after := range []string{"", Unknown, "v"} {
+		for range tokenWrites + 5 {
+			table.Add(&Call{Proven: true, Detail: Detail{After: after}})
+		}
+	}
+	b := table.Take()[0]
+	for _, r := range b.Rows {
+		counts[r.After] += r.Count * uint32(bit(r.Proven))
+	}
+	if len(b.Rows) != tokenWrites+3 || counts[Unknown] != tokenWrites+5 || counts["v"] != tokenWrites || counts[Lost] != 5 {
+		t.Errorf("%d rows: %v", len(b.Rows), counts)
+	}
+}
+
+func TestIdleServiceTellsItsDroppedCalls(t *testing.T) {
+	table := NewTable()
+	table.Add(new(Call))
+	table.Drop(table.Take()[0])
+	if b := table.Take(); len(b) != 1 || b[0].Dropped != 1 || table.Take() != nil {
+		t.Errorf("%+v", b)
+	}
+}
+
 func FuzzClean(f *testing.F) {
 	f.Add("a\x1b[2J\n\u202e\xff writ_AgEwrit_Ag/x")
 	f.Fuzz(func(t *testing.T, s string) {

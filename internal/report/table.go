@@ -144,7 +144,8 @@ func rowOf(key string) (r Row) {
 		return s
 	}
 	copy(r.Token[:], key)
-	r.Holder, r.Proven, key = key[16] == 1, key[17] == 1, key[18:]
+	r.After = foldedWrites[key[17]>>1]
+	r.Holder, r.Proven, key = key[16] == 1, key[17]&1 == 1, key[18:]
 	if r.Code, r.Unit = text(), text(); key == "" {
 		return r
 	}
@@ -171,7 +172,7 @@ func (t *Table) Add(c *Call) {
 		default:
 		}
 	}
-	if len(c.Reference)+len(c.Before)+len(c.After)+len(c.Arguments) > 0 && w.addSingle(key, c) || c.Counted {
+	if len(c.Reference)+len(c.Before)+len(c.After)+len(c.Arguments) > 0 && w.addDetail(key, c) {
 		return
 	}
 	for level, most := range [...]struct{ table, token int }{{tableDetails, tokenDetails}, {tableRoutes, tokenRoutes}, {tableRows, tableRows}} {
@@ -179,7 +180,7 @@ func (t *Table) Add(c *Call) {
 		slot := w.slot(maphash.Bytes(t.seed, key), key)
 		if *slot != 0 {
 			e := &w.rows[*slot-1]
-			e.first, e.last, e.count, e.cost = min(e.first, c.Millis), max(e.last, c.Millis), e.count+1, e.cost+c.Cost
+			e.first, e.last, e.count, e.cost = min(e.first, c.Millis), max(e.last, c.Millis), e.count+uint32(bit(!c.Counted)), e.cost+c.Cost
 			return
 		}
 		if len(w.rows) >= most.table {
@@ -220,6 +221,22 @@ func (w *window) share(token capability.TokenID) *share {
 		w.tokens[token], w.shares = i, append(w.shares, share{})
 	}
 	return &w.shares[i]
+}
+
+// foldedWrites has the After of a folded row. Its index is in the key, above the bit of Proven.
+var foldedWrites = [...]string{"", Unknown, Lost}
+
+// addDetail is addSingle. If a write must be folded, it marks the key, so that undo lists the row.
+func (w *window) addDetail(key []byte, c *Call) bool {
+	switch {
+	case c.Detail == Detail{After: Unknown}:
+		key[17] |= 1 << 1
+	case w.addSingle(key, c):
+		return true
+	case c.Before != "" || c.After != "":
+		key[17] |= 2 << 1
+	}
+	return false
 }
 
 // addSingle gives a call a row of its own, if there is room for it.
@@ -270,19 +287,27 @@ func (t *Table) Take() (batches []*Batch) {
 		}
 		size := r.Clean()
 		if size > room || len(b.Rows) == MaxRows {
-			t.sequence++
-			b = &Batch{Format: Format, Instance: t.instance, Sequence: t.sequence, Start: start,
-				Dropped: uint32(min(t.dropped.Load()-t.told, math.MaxUint32)), Rows: make([]Row, 0, min(len(w.rows)-i, MaxRows))}
-			t.told += uint64(b.Dropped)
+			b = t.newBatch(start, min(len(w.rows)-i, MaxRows))
 			batches, room = append(batches, b), MaxBytes-rowOverhead
 		}
 		b.Rows, room = append(b.Rows, r), room-size
+	}
+	if batches == nil && t.dropped.Load() > t.told { // the service may never get another call
+		batches = append(batches, t.newBatch(0, 0))
 	}
 	clear(w.rows)
 	clear(w.index)
 	clear(w.tokens)
 	w.keys, w.rows, w.shares, w.singles, w.writes = w.keys[:0], w.rows[:0], w.shares[:0], 0, 0
 	return batches
+}
+
+func (t *Table) newBatch(start int64, rows int) *Batch {
+	t.sequence++
+	b := &Batch{Format: Format, Instance: t.instance, Sequence: t.sequence, Start: start,
+		Dropped: uint32(min(t.dropped.Load()-t.told, math.MaxUint32)), Rows: make([]Row, 0, rows)}
+	t.told += uint64(b.Dropped)
+	return b
 }
 
 // Drop counts the calls of a batch that no node took. The next batch tells their number. Only the
