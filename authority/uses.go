@@ -54,7 +54,7 @@ func (a *Authority) ForgetUses(ctx context.Context, c Call, r *api.ForgetUsesReq
 
 // Trace returns the history of a token: see uses.Keeper.Trace.
 func (a *Authority) Trace(ctx context.Context, id capability.TokenID) (*api.Trace, error) {
-	a.CatchUp(ctx) // another node may have issued or revoked it a moment ago
+	current := a.CatchUp(ctx) || a.Leads() // another node may have issued or revoked it a moment ago
 	log, err := a.trail.Log()
 	if err != nil {
 		return nil, serviceError(err)
@@ -62,6 +62,9 @@ func (a *Authority) Trace(ctx context.Context, id capability.TokenID) (*api.Trac
 	t, err := a.uses.Trace(ctx, log, id)
 	if err != nil {
 		return nil, serviceError(err)
+	}
+	if !current {
+		t.Gaps = append(t.Gaps, "this node cannot catch up with the cluster, so the newest audit records may be missing")
 	}
 	return t, nil
 }

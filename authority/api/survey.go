@@ -6,6 +6,9 @@ type TokenTree struct {
 	Lines  []TokenLine `json:"lines"`  // each is followed by the lines below it
 	// Next is the cursor of the next page. A line returns there if it has older tokens too.
 	Next string `json:"next,omitempty"`
+	// LastHour has the calls of each line's agent. It is absent with a selection, and if the caller may
+	// not read activity.
+	LastHour *UseTotals `json:"last_hour,omitempty"`
 }
 
 // TokenLine stands for the tokens of one agent, or for tokens with the same parent, audience and
@@ -28,9 +31,11 @@ type Impact struct {
 	// WithKey counts further tokens that name only the key of the device. They end if they need
 	// an attestation.
 	WithKey int `json:"with_key,omitempty"`
-	// Used counts the tokens among the newest 500 reports of the last minute. It is absent if the
+	// Used counts the tokens with a call in the last minute. It is absent if the
 	// caller may not read activity, or if a node did not answer.
 	Used *int `json:"used,omitempty"`
+	// UsedMore is set if that minute had too many reports to read. Used is then a lower bound.
+	UsedMore bool `json:"used_more,omitempty"`
 }
 
 // AuditMatches has the audit records that contain a text, newest first.

@@ -52,6 +52,37 @@ type Use struct {
 // UseDropped is the Code of a Use that counts calls which a service could not report.
 const UseDropped = "dropped"
 
+// Waits reports whether the service demanded an approval. The caller then repeats the call, so such
+// a use counts neither as a call nor as a refusal.
+func (u *Use) Waits() bool { return u.Code == string(capability.CodeApprovalRequired) }
+
+// Refused reports whether the calls were refused.
+func (u *Use) Refused() bool { return u.Code != "" && u.Code != UseDropped && !u.Waits() }
+
+// Calls returns the number of calls that were accepted or refused.
+func (u *Use) Calls() uint64 {
+	if u.Code != "" && !u.Refused() {
+		return 0
+	}
+	return u.Count
+}
+
+// UseTotals counts the calls of the last hour.
+type UseTotals struct {
+	Since  time.Time  `json:"since"` // a whole minute
+	Lines  []UseTotal `json:"lines"`
+	Silent []string   `json:"silent,omitempty"` // nodes that did not answer
+	// Partial is set if counts may be too low: a node still reads its files, or has too many agents.
+	Partial bool `json:"partial,omitempty"`
+}
+
+// UseTotal counts the calls of one agent of one subject.
+type UseTotal struct {
+	Calls   uint64 `json:"calls"` // accepted and refused
+	Refused uint64 `json:"refused"`
+	Last    string `json:"last,omitempty"` // action and resource
+}
+
 // UseList is a page of uses.
 type UseList struct {
 	Uses []Use  `json:"uses"`
@@ -75,7 +106,7 @@ type ForgetUsesResponse struct {
 // Trace is the history of a token, of the tokens that it came from, and of those that came from it.
 type Trace struct {
 	Steps  []TraceStep `json:"steps"`            // a parent comes before its children
-	Writes []Use       `json:"writes,omitempty"` // with versions, by the token and those below it; newest first
+	Writes []Use       `json:"writes,omitempty"` // by the token and those below it; newest first
 	// Gaps says in words why the trace may be incomplete.
 	Gaps []string `json:"gaps,omitempty"`
 }

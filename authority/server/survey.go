@@ -2,6 +2,7 @@ package server
 
 import (
 	"cmp"
+	"context"
 	"encoding"
 	"net/http"
 	"time"
@@ -13,7 +14,8 @@ import (
 )
 
 const (
-	surveysAtOnce = 2 // one for each caller
+	surveysAtOnce = 2               // one for each caller
+	totalsWait    = 2 * time.Second // for another node, which answers from memory
 	usualSearch   = 4096
 	longestSearch = 250_000 // audit records
 )
@@ -26,7 +28,7 @@ func surveyRoutes() []*route {
 			note: "without a selection, each agent of each subject has one line",
 			params: []param{{name: "subject", doc: "of this subject only"}, {name: "agent", doc: "of this agent only"},
 				{name: "parent", doc: "instead: the children of this token"}, {name: "like", doc: "instead: each token of this token's line"}, paramCursor},
-			endpoint: withoutBody(nil, inTurn(tokenTree))},
+			endpoint: withoutBody(nil, tokenTree)},
 		{method: get, pattern: "/v1/revocations/preview", id: "previewRevocation", summary: "Count the tokens that a revocation would end", needs: "read tokens",
 			params: []param{{name: "token", doc: "token id"}, {name: "branch", doc: "with token: one of its branches"},
 				{name: "subject", doc: "instead: a subject"}, {name: "device", doc: "instead: a device id"}, {name: "agent", doc: "instead: an agent to disable"}},
@@ -63,7 +65,17 @@ func tokenTree(x *exchange) (*api.TokenTree, error) {
 	if err := cmp.Or(x.optionalID("parent", &q.Parent), x.optionalID("like", &q.Like), x.optionalID("cursor", &q.Before)); err != nil {
 		return nil, err
 	}
-	return x.s.a.TokenTree(q)
+	tree, err := inTurn(func(*exchange) (*api.TokenTree, error) { return x.s.a.TokenTree(q) })(x)
+	if err == nil && q == (state.TreeQuery{Before: q.Before}) && x.alsoFor("show calls", "read", "activity") == nil {
+		workers := make([]uses.Worker, len(tree.Lines))
+		for i, l := range tree.Lines {
+			workers[i] = uses.Worker{Subject: l.Newest.Subject, Agent: cmp.Or(l.Newest.Act...)}
+		}
+		ctx, cancel := context.WithTimeout(x.ctx(), totalsWait)
+		defer cancel()
+		tree.LastHour = x.s.a.Uses().LastHour(ctx, workers)
+	}
+	return tree, err
 }
 
 func previewRevocation(x *exchange) (*api.Impact, error) {
@@ -82,17 +94,35 @@ func previewRevocation(x *exchange) (*api.Impact, error) {
 	if err := r.Validate(); err != nil && agent == "" {
 		return nil, invalid(err.Error())
 	}
-	var recent []api.Use
-	if x.alsoFor("show calls", "read", "activity") == nil {
-		q := uses.Query{Subject: r.Subject, Agent: agent, Since: x.s.a.Now().Add(-time.Minute), Limit: state.MaxPage}
-		if info, err := x.s.a.Token(x.ctx(), r.Token); err == nil {
-			q.Subject = info.Subject
-		}
-		if list, err := x.s.a.Uses().List(x.ctx(), q); err == nil && len(list.Silent) == 0 {
-			recent = list.Uses
+	recent, more := x.lastMinute(r, agent)
+	impact, err := x.s.a.Impact(r, agent, recent)
+	if err == nil {
+		impact.UsedMore = more && *impact.Used < impact.Tokens
+	}
+	return impact, err
+}
+
+// lastMinute returns calls of the last minute, or nil if it cannot tell. more is set if the
+// revocation's tokens may have made others.
+func (x *exchange) lastMinute(r *revocation.Revocation, agent string) (recent []api.Use, more bool) {
+	if x.alsoFor("show calls", "read", "activity") != nil {
+		return nil, false
+	}
+	q := uses.Query{Since: x.s.a.Now().Add(-time.Minute), Limit: state.MaxPage}
+	if info, err := x.s.a.Token(x.ctx(), r.Token); err == nil {
+		q.Subject = info.Subject
+	}
+	list, err := x.s.a.Uses().List(x.ctx(), q)
+	if err != nil || len(list.Silent) > 0 {
+		return nil, false
+	}
+	// A search by name is not enough: rows name neither an actor nor a second agent.
+	if q.Subject, q.Agent = r.Subject, agent; list.Next != "" && q.Subject+q.Agent != "" {
+		if named, err := x.s.a.Uses().List(x.ctx(), q); err == nil {
+			list.Uses = append(list.Uses, named.Uses...)
 		}
 	}
-	return x.s.a.Impact(r, agent, recent)
+	return list.Uses, list.Next != ""
 }
 
 func searchAudit(x *exchange) (*api.AuditMatches, error) {

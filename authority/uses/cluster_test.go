@@ -79,6 +79,9 @@ func TestGuardToQueryInACluster(t *testing.T) {
 	check(t, away.Stop())
 	leader := must(c.Leader(ctx))
 	want(calls, away.Name)
+	if trace := must(leader.Root().Trace(ctx, token.ID)); trace.Steps[0].Calls != 39 || !slices.Contains(trace.Gaps, away.Name+" did not answer") {
+		t.Errorf("trace: %+v", trace)
+	}
 	forgot := must(leader.Root().ForgetUses(ctx, api.ForgetUsesRequest{Subject: "agent-42", Reason: "asked"}))
 	if !slices.Contains(forgot.Pending, away.Name) {
 		t.Errorf("pending: %v", forgot.Pending)
@@ -153,7 +156,8 @@ func TestTrace(t *testing.T) {
 		return must(service.Derive(ctx, api.DeriveRequest{Token: top.Token, Audience: "bank"}))
 	}
 	child, sibling := derive(), derive()
-	check(t, upstream.New(service).Report(ctx, "corp", batch(1, report.Row{Token: top.ID, Count: 100})))
+	check(t, upstream.New(service).Report(ctx, "corp", batch(1, report.Row{Token: top.ID, Count: 100},
+		report.Row{Token: top.ID, Count: 2, Code: "approval_required"})))
 	check(t, upstream.New(service).Report(ctx, "bank", batch(1, report.Row{Token: sibling.ID, Count: 10},
 		report.Row{Token: child.ID, Count: 1, After: "v2"}, report.Row{Token: child.ID, Count: 2, Code: "no", Offset: 1})))
 	must(n.Root().Revoke(ctx, revocation.Revocation{Kind: revocation.Token, Token: sibling.ID, Reason: "one"}))
@@ -180,6 +184,14 @@ func TestTrace(t *testing.T) {
 	n.Authority.Uses().DropTokens()
 	check(t, upstream.New(service).Report(ctx, "corp", batch(2, report.Row{Token: child.ID, Count: 1, After: "lie"})))
 	want(top.ID, whole)
+
+	check(t, upstream.New(service).Report(ctx, "corp", &report.Batch{Format: report.Format, Sequence: 3, Dropped: 7}))
+	if gaps := must(n.Root().Trace(ctx, top.ID)).Gaps; len(gaps) != 1 || !strings.Contains(gaps[0], "corp dropped the reports of 7 calls") {
+		t.Errorf("gaps: %q", gaps)
+	}
+	if gaps := must(n.Root().Trace(ctx, child.ID)).Gaps; gaps != nil {
+		t.Errorf("gaps at another audience: %q", gaps)
+	}
 
 	if _, err := n.Root().Trace(ctx, capability.TokenID{1}); !errors.Is(err, api.CodeNotFound) {
 		t.Errorf("an unknown token: %v", err)

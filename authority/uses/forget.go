@@ -66,6 +66,7 @@ func (k *Keeper) erase(ctx context.Context) (err error) {
 		return err
 	}
 	k.mu.Lock()
+	k.totals.forget(k.forgotten, gone)
 	k.forgotten = gone // for rows that are still on their way
 	also := k.onErase
 	k.mu.Unlock()

@@ -80,6 +80,7 @@ type Keeper struct {
 
 	mu        sync.Mutex // held while rows are stored and observed
 	seen      recent[string, rowSet]
+	totals    totals
 	observers []func([]api.Use, bool)
 	forgotten forgotten
 	onErase   func(until map[string]int64) error
@@ -97,12 +98,16 @@ func Open(cfg Config) (*Keeper, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Keeper{cfg: cfg, store: s, scans: make(chan struct{}, scansAtOnce), erasing: make(chan struct{}, 1)}, nil
+	k := &Keeper{cfg: cfg, store: s, scans: make(chan struct{}, scansAtOnce), erasing: make(chan struct{}, 1)}
+	k.totals = totals{tallies: make(map[Worker]*tally), unread: s.find(period{k.hourStart().UnixMilli(), math.MaxInt64}, nil)}
+	return k, nil
 }
 
 // Handlers returns the calls that other nodes make, by method.
 func (k *Keeper) Handlers() map[byte]raftstore.Handler {
-	return map[byte]raftstore.Handler{peers.MethodKeepUses: k.hearRows, peers.MethodListUses: k.hearQuery, peers.MethodEraseUses: k.hearErase}
+	return map[byte]raftstore.Handler{
+		peers.MethodKeepUses: k.hearRows, peers.MethodListUses: k.hearQuery, peers.MethodEraseUses: k.hearErase, peers.MethodCountUses: k.hearTotals,
+	}
 }
 
 // Run deletes old and forgotten rows until ctx ends. After that the keeper writes no more.
@@ -122,7 +127,7 @@ func (k *Keeper) Run(ctx context.Context) {
 }
 
 func (k *Keeper) sweep(ctx context.Context) error {
-	err := k.erase(ctx)
+	err := cmp.Or(k.erase(ctx), k.sweepTotals(ctx))
 	if k.store.size() == 0 {
 		return err
 	}
@@ -189,7 +194,7 @@ type linkKey struct {
 func (k *Keeper) link(node string, method byte) *link {
 	l, ok := k.links.Load(linkKey{node, method})
 	if !ok {
-		n := map[byte]int{peers.MethodKeepUses: 16, peers.MethodListUses: 15, peers.MethodEraseUses: 1}[method]
+		n := map[byte]int{peers.MethodKeepUses: 16, peers.MethodListUses: 13, peers.MethodCountUses: 2, peers.MethodEraseUses: 1}[method]
 		l, _ = k.links.LoadOrStore(linkKey{node, method}, &link{calls: make(chan struct{}, n)})
 	}
 	return l.(*link)

@@ -228,6 +228,39 @@ func TestForgottenRowsLeaveTheFiles(t *testing.T) {
 	})
 }
 
+func TestLastHour(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, 0, "n1", "n2")
+		want := func(text string) {
+			t.Helper()
+			if got := r.nodes["n1"].LastHour(t.Context(), []Worker{{Subject: "s1"}, {"s1", "other"}}); fmt.Sprint(got.Lines, got.Silent, got.Partial) != text {
+				t.Errorf("%+v, want %s", got, text)
+			}
+		}
+		row := report.Row{Token: tokenOf(1), Action: "read", Resource: "a", Count: 2}
+		r.report("files", slices.Repeat([]report.Row{row}, 600)...)
+		time.Sleep(30 * time.Minute)
+		r.silent["n2"] = true
+		b := r.batch(row, report.Row{Token: row.Token, Action: "read", Resource: "b", Count: 3, Code: "no", Offset: 1},
+			report.Row{Token: row.Token, Resource: "waits", Count: 2, Code: "approval_required", Offset: 2})
+		r.must(r.nodes["n1"].Report(t.Context(), "files", "corp", b))
+		want("[{1205 3 read b} {0 0 }] [n2] false")
+		r.silent["n2"] = false
+		r.want(Query{Refused: true}, "b")
+		r.want(Query{Code: "approval_required"}, "waits")
+		k := r.open(r.nodes["n1"].cfg)
+		want("[{1200 0 read a} {0 0 }] [] true")
+		r.must(k.sweep(t.Context()))
+		want("[{1205 3 read b} {0 0 }] [] false")
+		r.must(k.Report(t.Context(), "files", "corp", b))
+		time.Sleep(31 * time.Minute)
+		want("[{5 3 read b} {0 0 }] [] false")
+		r.forgotten = []state.Forgotten{{Subject: "s1", Until: time.Now().UnixMilli()}}
+		k.Erase(t.Context())
+		want("[{0 0 } {0 0 }] [] false")
+	})
+}
+
 func TestFloodPushesOutOnlyItsOwnRows(t *testing.T) {
 	const most = 1 << 20
 	r := newRig(t, most, "n1")

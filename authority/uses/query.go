@@ -30,7 +30,7 @@ type Query struct {
 
 	Text            string               // a part of the subject, agent, action, resource or route, or a reference
 	Tokens          []capability.TokenID // tokens, or the highest grants above them
-	Refused, Writes bool                 // only refusals; only rows with versions
+	Refused, Writes bool                 // only refusals; only writes
 	Since, Until    time.Time            // both included
 
 	Oldest bool   // oldest first instead of newest first
@@ -82,10 +82,10 @@ func (k *Keeper) List(ctx context.Context, q Query) (*api.UseList, error) {
 // did not answer.
 func (k *Keeper) Replay(ctx context.Context, q Query, f func([]api.Use) error) (silent []string, err error) {
 	q.Oldest = true
-	return k.pages(ctx, q, f)
+	return k.pages(ctx, q, nil, f)
 }
 
-func (k *Keeper) pages(ctx context.Context, q Query, f func([]api.Use) error) (silent []string, err error) {
+func (k *Keeper) pages(ctx context.Context, q Query, silent []string, f func([]api.Use) error) ([]string, error) {
 	for q.Limit = replayRows; ; {
 		page, err := k.page(ctx, &q, silent)
 		if err != nil {
@@ -193,7 +193,7 @@ func (s *search) selects(u *api.Use) bool {
 	in := func(text string) bool { return strings.Contains(text, s.Text) }
 	at := positionOf(u)
 	return is(s.Subject, u.Subject) && is(s.Agent, u.Agent) && is(s.Audience, u.Audience) && is(s.Code, u.Code) &&
-		(!s.Refused || isRefusal(u)) && (!s.Writes || isWrite(u)) && (len(s.tokens) == 0 || s.tokens[u.Token] || s.tokens[u.Grant]) &&
+		(!s.Refused || u.Refused()) && (!s.Writes || isWrite(u)) && (len(s.tokens) == 0 || s.tokens[u.Token] || s.tokens[u.Grant]) &&
 		s.times.overlaps(period{at.millis, at.millis}) && s.compare(s.after, at) < 0 &&
 		(in(u.Subject) || in(u.Agent) || in(u.Action) || in(u.Resource) || in(u.Route) || u.Reference == s.Text)
 }

@@ -276,6 +276,17 @@ func (s *rowSet) bit(u *api.Use) (*byte, byte) {
 	return &s[min(n, report.MaxRows)/8], 1 << (n % 8)
 }
 
+// seenOf returns the stored rows of a row's batch. The caller holds k.mu.
+func (k *Keeper) seenOf(u *api.Use) *rowSet {
+	batch := strings.Clone(u.ID[:batchDigits])
+	seen := k.seen.get(batch)
+	if seen == nil {
+		seen = new(rowSet)
+		k.seen.put(batch, seen)
+	}
+	return seen
+}
+
 // keep stores rows of one batch on this node, except those that it has. It changes rows.
 func (k *Keeper) keep(rows []api.Use, first bool) error {
 	free := k.free()
@@ -287,12 +298,7 @@ func (k *Keeper) keep(rows []api.Use, first bool) error {
 	if k.closed {
 		return errClosed
 	}
-	batch := strings.Clone(rows[0].ID[:batchDigits])
-	seen := k.seen.get(batch)
-	if seen == nil {
-		seen = new(rowSet)
-		k.seen.put(batch, seen)
-	}
+	seen := k.seenOf(&rows[0])
 	rows = slices.DeleteFunc(rows, func(u api.Use) bool {
 		at, bit := seen.bit(&u)
 		return *at&bit != 0 || k.forgotten.has(&u)
@@ -304,6 +310,7 @@ func (k *Keeper) keep(rows []api.Use, first bool) error {
 		return err
 	}
 	for i := range rows {
+		k.totals.add(&rows[i])
 		at, bit := seen.bit(&rows[i])
 		if *at |= bit; first && rows[i].Code == api.UseDropped {
 			k.dropped.Add(rows[i].Count)

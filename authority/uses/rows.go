@@ -88,8 +88,7 @@ func readRows(b []byte) (rows []api.Use, err error) {
 	return rows, err
 }
 
-func isWrite(u *api.Use) bool   { return u.Before != "" || u.After != "" }
-func isRefusal(u *api.Use) bool { return u.Code != "" && u.Code != api.UseDropped }
+func isWrite(u *api.Use) bool { return u.Before != "" || u.After != "" }
 
 // recent is a map that keeps the last 16,384 to 32,768 keys that were used.
 type recent[K comparable, V any] struct{ young, old map[K]*V }

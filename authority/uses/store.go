@@ -35,7 +35,7 @@ func kindOf(u *api.Use) kind {
 	switch {
 	case u.Subject == "":
 		return kindNameless
-	case isRefusal(u):
+	case u.Refused(), u.Waits():
 		return kindRefusals
 	case isWrite(u):
 		return kindWrites

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sort"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/audit"
 	"github.com/writ-dev/writ/capability"
+	"github.com/writ-dev/writ/internal/report"
 )
 
 // Bounds of a trace.
@@ -83,10 +85,11 @@ func (r *record) ends(s *api.TraceStep) bool {
 
 type tracer struct {
 	api.Trace
-	log   *audit.Log
-	index map[capability.TokenID]int // in Steps
-	asked int                        // the step of the token that was asked for; later steps came from it
-	bytes int
+	log    *audit.Log
+	index  map[capability.TokenID]int // in Steps
+	asked  int                        // the step of the token that was asked for; later steps came from it
+	bytes  int
+	silent []string // nodes
 }
 
 // Trace returns the history of a token. It reads the audit log, because the registry drops a token
@@ -134,6 +137,7 @@ func (k *Keeper) Trace(ctx context.Context, log *audit.Log, id capability.TokenI
 			return nil, err
 		}
 	}
+	t.noteLosses(ctx, k)
 	t.count(ctx, k)
 	return &t.Trace, nil
 }
@@ -233,6 +237,50 @@ func (t *tracer) note(r *record) {
 	}
 }
 
+// read calls f with the uses that q selects. It waits only once for a silent node.
+func (t *tracer) read(ctx context.Context, k *Keeper, q Query, f func([]api.Use) error) {
+	var err error
+	t.silent, err = k.pages(ctx, q, t.silent, f)
+	for _, node := range t.silent {
+		t.gap("%s did not answer", node)
+	}
+	if err != nil {
+		t.gap("older uses are missing: %v", err)
+	}
+}
+
+// noteLosses adds gaps for the calls that no node has. Dropped calls name no token, and a service
+// tells their number only when it reaches a node again. So later reports count too.
+func (t *tracer) noteLosses(ctx context.Context, k *Keeper) {
+	issued := t.Steps[t.asked].Issued
+	if kept := k.cfg.Now().Add(-k.cfg.Keep); issued.Before(kept) {
+		t.gap("calls before %s are no longer kept", kept.UTC().Format(time.RFC3339))
+	}
+	dropped := make(map[string]*api.Use) // the sum and the earliest time, by audience
+	for _, s := range t.Steps[t.asked:] {
+		for _, audience := range s.Audiences {
+			dropped[audience] = new(api.Use)
+		}
+	}
+	deadline, _ := ctx.Deadline()
+	ctx, cancel := context.WithTimeout(ctx, time.Until(deadline)/2) // a node that hangs must not use up the time
+	defer cancel()
+	t.read(ctx, k, Query{Code: api.UseDropped, Since: issued.Add(-maxAge)}, func(rows []api.Use) error {
+		for i := range rows {
+			if sum := dropped[rows[i].Audience]; sum != nil {
+				sum.Count, sum.Time = sum.Count+rows[i].Count, rows[i].Time
+			}
+		}
+		return nil
+	})
+	for _, audience := range slices.Sorted(maps.Keys(dropped)) {
+		if sum := dropped[audience]; sum.Count > 0 {
+			t.gap("services of %s dropped the reports of %d calls, which may include calls of this token; the first notice is from %s",
+				audience, sum.Count, sum.Time.Format(time.RFC3339))
+		}
+	}
+}
+
 // count adds the uses of the token and of those below it. Each step counts those below it, too.
 func (t *tracer) count(ctx context.Context, k *Keeper) {
 	q := Query{Since: t.Steps[t.asked].Issued.Add(-maxAge)}
@@ -240,7 +288,7 @@ func (t *tracer) count(ctx context.Context, k *Keeper) {
 		q.Tokens = append(q.Tokens, s.ID)
 	}
 	each := func(q Query, f func(step int, u *api.Use) error) {
-		silent, err := k.pages(ctx, q, func(rows []api.Use) error {
+		t.read(ctx, k, q, func(rows []api.Use) error {
 			for n := range rows {
 				u := &rows[n]
 				i, known := t.index[u.Token]
@@ -255,18 +303,21 @@ func (t *tracer) count(ctx context.Context, k *Keeper) {
 			}
 			return nil
 		})
-		for _, node := range silent {
-			t.gap("%s did not answer", node)
-		}
-		if err != nil {
-			t.gap("older uses are missing: %v", err)
-		}
 	}
 	writes := q // first, so that many reads cannot use up the time
 	writes.Writes = true
+	bare := 0 // writes without a version must not push out the others
 	each(writes, func(_ int, u *api.Use) error {
-		if len(t.Writes) == traceWrites {
-			return errors.New("a trace has at most 1,000 writes")
+		switch {
+		case u.Before != "" || u.After != report.Unknown:
+			if len(t.Writes)-bare == traceWrites {
+				return errors.New("a trace has at most 1,000 writes with versions")
+			}
+		case bare == traceWrites:
+			t.gap("a trace has only the newest 1,000 writes without a version; writ activity --id lists all")
+			return nil
+		default:
+			bare++
 		}
 		t.Writes = append(t.Writes, *clone(u))
 		return nil
@@ -276,7 +327,7 @@ func (t *tracer) count(ctx context.Context, k *Keeper) {
 			t.Steps[i].Last = clone(u)
 		}
 		for ; ; i = t.index[t.Steps[i].Parent] {
-			if t.Steps[i].Calls += u.Count; isRefusal(u) {
+			if t.Steps[i].Calls += u.Calls(); u.Refused() {
 				t.Steps[i].Refused += u.Count
 			}
 			if i <= t.asked {

@@ -12,10 +12,7 @@ import (
 	"github.com/writ-dev/writ/capability"
 )
 
-const (
-	countedRows = "500" // reports that the overview adds up
-	fewRows     = 10    // in a section that has a page of its own
-)
+const fewRows = 10 // in a section that has a page of its own
 
 func (v *visit) lastHour(pairs ...string) *part[api.UseList] {
 	return get[api.UseList](v, "/v1/uses", append(pairs, "since", fmt.Sprint(v.now.Add(-time.Hour).UnixMilli()))...)
@@ -27,34 +24,12 @@ func (v *visit) tree(pairs ...string) *part[api.TokenTree] {
 	return p
 }
 
-// worker is an agent of one subject, in the overview.
-type worker struct {
-	api.TokenLine
-	Calls, Refused uint64
-	Last           *api.Use
-}
-
 func (v *visit) overview() error {
-	tree, calls := v.tree(), v.lastHour("limit", countedRows)
-	uses, workers := calls.Got.Uses, make([]worker, len(tree.Got.Lines))
-	for i, l := range tree.Got.Lines {
-		w, agent := worker{TokenLine: l}, agentOf(l.Newest)
-		for n := range uses {
-			if u := &uses[n]; u.Subject == l.Newest.Subject && u.Agent == agent {
-				if w.Calls, w.Last = w.Calls+u.Count, cmp.Or(w.Last, u); u.Code != "" {
-					w.Refused += u.Count
-				}
-			}
-		}
-		workers[i] = w
-	}
+	tree := v.tree()
 	approvals := get[api.ApprovalList](v, "/v1/approvals", "at_once", "true", "cursor", v.r.Form.Get("approvals"))
 	d := data{
-		"Tree": tree, "Workers": workers, "Calls": calls, "Approvals": approvals, "MoreApprovals": v.next("approvals", approvals.Got.Next),
+		"Tree": tree, "Approvals": approvals, "MoreApprovals": v.next("approvals", approvals.Got.Next),
 		"Alerts": v.openAlerts("", ""), "Refusals": v.refusals(),
-	}
-	if calls.Got.Next != "" && len(uses) > 0 {
-		d["Since"] = uses[len(uses)-1].Time
 	}
 	return v.render(view{Page: "overview", Title: "Overview", Live: true, Data: d})
 }

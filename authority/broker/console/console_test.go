@@ -19,6 +19,7 @@ import (
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/revocation"
 	"github.com/writ-dev/writ/internal/consoletest"
+	"github.com/writ-dev/writ/internal/report"
 	"github.com/writ-dev/writ/internal/wait"
 )
 
@@ -81,6 +82,21 @@ func TestPages(t *testing.T) {
 	expect(t, b.Get("/console/tokens/"+capability.NewTokenID(1, [10]byte{}).String()), 404)
 }
 
+func TestFiguresAreWhole(t *testing.T) {
+	e, s := start(t, "")
+	rows := append(slices.Repeat([]report.Row{{Token: s.Token, Count: 1}}, 600), report.Row{Token: s.Token, Count: 2, Code: "approval_required", Offset: 1})
+	must(0, e.Authority.Uses().Report(t.Context(), "gateway-1", "github", &report.Batch{Start: e.Authority.Now().UnixMilli(), Rows: rows}))
+	b, first, second := signIn(t, e, "revoker"), strings.Repeat("0a", 32), strings.Repeat("0b", 32)
+	expect(t, b.Get("/console"), 200, "640 calls 1 refused", "3 calls", "!approval_required", "!too low")
+	expect(t, b.Get(s.Pages["agent"]), 200, "needed approval")
+	expect(t, b.Get(s.Pages["preview"]), 200, "at least 1 used")
+
+	e.Mint(t, "files", "laptop", "device "+first, "device "+second)
+	expect(t, b.Get("/console/revoke?kind=device&name="+second), 200, "End 1 token")
+	expect(t, b.Post("/console/revoke", stop("device", second)), 200)
+	expect(t, b.Get("/console/revoke?kind=device&name="+first), 200, "0 tokens")
+}
+
 func TestStop(t *testing.T) {
 	e, s := start(t, "")
 	b, device := signIn(t, e, "revoker"), strings.Repeat("0a", 32)
@@ -127,7 +143,9 @@ func TestPagesObeyTheRole(t *testing.T) {
 			expect(t, p, p.Status, "!github", "!crawler", "!deployer", "!billing-bot", "!Nothing waits", "!No agent", "!No call", "!No live")
 		}
 	}
-	expect(t, signIn(t, e, "registry").Get(s.Pages["preview"]), 200, "14 tokens", "!last minute")
+	registry := signIn(t, e, "registry")
+	expect(t, registry.Get("/console"), 200, "not known", "!1 refused", "!last:")
+	expect(t, registry.Get(s.Pages["preview"]), 200, "14 tokens", "!last minute")
 	expect(t, signIn(t, e, "viewer").Post("/console/revoke", stop("subject", "billing-bot")), 403, "action revoke")
 	expect(t, signIn(t, e, "revoker").Post("/console/revoke", stop("subject", "corp:sam")), 403, "revoke-credentials")
 

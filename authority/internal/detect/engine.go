@@ -68,7 +68,7 @@ func (e *Engine) Observe(settings *api.WatchSettings, uses []api.Use, now int64)
 	// Folding loses the order within a batch. Accepted calls go first, in the agent's favor.
 	for _, refused := range []bool{false, true} {
 		for i := range uses {
-			if u := &uses[i]; u.Subject != "" && u.Count > 0 && (u.Code != "") == refused {
+			if u := &uses[i]; u.Subject != "" && u.Calls() > 0 && (u.Code != "") == refused {
 				found = e.observe(found, settings, u, now)
 			}
 		}

@@ -36,9 +36,10 @@ const (
 	MethodRecall  = raftstore.FirstMethod + 3 // []recall → nothing
 	MethodMember  = raftstore.FirstMethod + 4 // state.MemberRecord of the caller, with its addresses → nothing
 
-	MethodKeepUses  = raftstore.FirstMethod + 10 // these three: see package uses
+	MethodKeepUses  = raftstore.FirstMethod + 10 // these four: see package uses
 	MethodListUses  = raftstore.FirstMethod + 11
 	MethodEraseUses = raftstore.FirstMethod + 12
+	MethodCountUses = raftstore.FirstMethod + 13
 	MethodPeers     = raftstore.FirstMethod + 5 // → []api.ClusterPeer: the members
 	MethodRoot      = raftstore.FirstMethod + 6 // RootRequest → keyring.Bootstrapped
 	MethodRekey     = raftstore.FirstMethod + 7 // state.RekeyMember of the caller, without its Wrap → nothing
