@@ -17,10 +17,11 @@ import (
 
 // shapeError refuses a call for its form, before the token is checked.
 type shapeError struct {
-	status int
-	code   string
-	detail string
-	own    bool // the detail is the text of an error of the service: for its log only
+	status   int
+	code     string
+	detail   string
+	own      bool // the detail is the text of an error of the service: for its log only
+	unrouted bool // no token can allow the request's action and resource
 }
 
 func (e *shapeError) Error() string { return e.detail }
@@ -174,6 +175,9 @@ const maxLimits = 2 << 10
 func newLesson(err error, req *verify.Request, cred verify.Credential) *lesson {
 	l := &lesson{Action: adapter.Printable(req.Action), Resource: adapter.Printable(strings.Join(req.Resource, "/"))}
 	if e, ok := errors.AsType[*shapeError](err); ok {
+		if e.unrouted {
+			l.Action, l.Resource = "", ""
+		}
 		if !e.own {
 			l.Detail = adapter.Printable(e.detail)
 		}

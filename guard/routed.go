@@ -25,10 +25,13 @@ func (e *endpoint) readRouted(c *call, r *http.Request, cred verify.Credential) 
 	req, to := &c.request, c.routed
 	req.Action, req.Resource, req.Arguments = to.Action, to.Resource, to.Arguments
 	if p := to.Problem; p != nil {
+		if p.Method != "" {
+			req.Action, req.Resource = p.Method, p.Target
+		}
 		if err := e.known(c, r, cred); err != nil {
 			return err
 		}
-		return &shapeError{status: p.Status, code: p.Code, detail: p.Detail}
+		return &shapeError{status: p.Status, code: p.Code, detail: p.Detail, unrouted: p.Method != ""}
 	}
 	err := e.arguments(c, r, cred)
 	if to.BodyUnseen {

@@ -72,7 +72,7 @@ func (c *call) reportOutcome() {
 	arguments := use.Arguments
 	for _, use.Detail = range writes {
 		if arguments != "" {
-			use.Arguments += "&" + arguments
+			use.Arguments += report.CallersArguments + arguments
 		}
 		c.origin.table.Add(&use)
 		use.Counted, use.Cost = true, 0

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -102,7 +101,7 @@ func printActivity(p *printer, list *activity) {
 		if u.Code == api.UseDropped {
 			continue
 		}
-		if calls += u.Count; u.Code != "" {
+		if calls += u.Calls(); u.Refused() {
 			refused += u.Count
 		}
 		token := "-"
@@ -145,7 +144,9 @@ func resultOf(u *api.Use) string {
 	if u.Count == 0 {
 		s = "same call"
 	}
-	if u.Code != "" {
+	if u.Waits() {
+		s = strings.TrimSpace("needed approval  " + u.Reference)
+	} else if u.Code != "" {
 		s = strings.TrimSpace(s + " refused: " + u.Code + "  " + u.Reference)
 	}
 	if u.Unit != "" {
@@ -154,12 +155,25 @@ func resultOf(u *api.Use) string {
 	if u.Before == "" && u.After == "" {
 		return strings.TrimSpace(s + "  " + u.Arguments)
 	}
-	arguments, _ := url.ParseQuery(u.Arguments)
-	s += fmt.Sprintf("  %.12s → %.12s  %s", oneWord(u.Before), oneWord(u.After), arguments.Get(report.ArgRef))
+	arguments := factsOf(u)
+	if created := arguments.Get(report.ArgCreated); created != "" {
+		s += "  → " + oneWord(created)
+	} else if hasVersion(u) {
+		s += fmt.Sprintf("  %s → %s  %s", shortVersion(u.Before), shortVersion(u.After), arguments.Get(report.ArgRef))
+	}
 	if arguments.Get(report.ArgKind) == report.KindUnconfirmed {
 		s += " (unconfirmed)"
 	}
-	return strings.TrimSpace(s)
+	_, callers, _ := strings.Cut(u.Arguments, report.CallersArguments)
+	return strings.TrimSpace(s + "  " + callers)
+}
+
+// shortVersion shortens a hash, and leaves a time whole.
+func shortVersion(version string) string {
+	if len(version) > len(time.RFC3339) {
+		version = version[:12]
+	}
+	return oneWord(version)
 }
 
 func newActivityForget(a *app) *cobra.Command {

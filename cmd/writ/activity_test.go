@@ -52,15 +52,34 @@ func TestUndoRunsNothingOfTheAgent(t *testing.T) {
 		{"commit", "", repo, one, two, "revert|-m|1|" + two + "|"},
 		{"commit", "", repo, one, two + evil, ""},
 		{"object", "", "https://h/b/" + url.PathEscape(evil), "v1", "v2", "s3api|copy-object|--endpoint-url=https://h|--bucket=b|--key=" + evil + "|--copy-source=b/" + evil + "?versionId=v1|"},
+		{"etag", "", "https://api.github.com/repos/o/r/git/refs/heads%2Fa", one, "none", "push|--force-with-lease=refs/heads/a:|https://github.com/o/r|" + one + ":refs/heads/a|"},
+		{"answer", evil, "", "none", "unknown", ""},
+		{"mutation", evil, repo, "", "unknown", ""},
 		{"etag", "", "", evil, evil, ""},
 	} {
 		var script strings.Builder
-		printUndo(&printer{w: &script}, &api.Trace{Writes: []api.Use{{Service: evil, Action: evil, Resource: "buckets/b/" + evil, Before: c.before, After: c.after,
-			Arguments: url.Values{"kind": {c.kind}, "ref": {c.ref}, "url": {c.url}}.Encode()}}})
+		printUndo(&printer{w: &script}, &api.Trace{Writes: []api.Use{{Service: evil, Route: evil, Action: evil, Resource: "buckets/b/" + evil, Before: c.before, After: c.after,
+			Arguments: url.Values{"kind": {c.kind}, "ref": {c.ref}, "url": {c.url}, "created": {c.ref}}.Encode()}}})
 		dir := t.TempDir()
 		out, code := shell(t, dir, dir, nil, "git() { printf '%s|' \"$@\"; }; aws() { git \"$@\"; }\n"+strings.ReplaceAll(script.String(), "# ", ": "))
 		if _, err := os.Stat(dir + "/x"); err == nil || code != 0 || out != c.want {
 			t.Errorf("exit code %d, output %q of\n%s", code, out, &script)
+		}
+	}
+}
+
+func TestWritesAndWaitsInWords(t *testing.T) {
+	writes := []api.Use{
+		{Count: 3, Route: "send", After: "unknown", Arguments: "&&created=lie"},
+		{Count: 1, Before: "none", After: "unknown", Arguments: "kind=answer&created=n7"},
+		{Count: 1, After: "lost"},
+	}
+	var out strings.Builder
+	printUndo(&printer{w: &out}, &api.Trace{Writes: writes})
+	printActivity(&printer{w: &out}, &activity{UseList: api.UseList{Uses: append(writes, api.Use{Count: 2, Code: "approval_required"})}})
+	for _, want := range []string{"by send, 3 calls\n# the upstream gave no version", "it created n7", "too many writes", "→ n7", "needed approval", "5 calls, 0 refused"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("want %q in\n%s", want, &out)
 		}
 	}
 }

@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/url"
+	"regexp"
 	"strings"
 	"time"
 
@@ -26,7 +28,7 @@ policy's decisions, grants, approvals, discharges, calls and revocations. Times 
 This also works after the token's end. writ activity and writ inspect show ids.
 
 With --undo, print how to restore the resources that were changed through a gateway, last change
-first. Nothing is run. Read the commands before you run them.`,
+first. Writes without a version are listed too. Nothing is run: read the commands first.`,
 		Example: `  writ mint --audience corp --subject agent-42 --owner owner@corp.example --purpose Q3 \
     --output json > t.json
   writ trace "$(sed -n 's/.*"id": "\(.*\)".*/\1/p' t.json)"`,
@@ -101,11 +103,14 @@ func printUndo(p *printer, t *api.Trace) {
 		p.line("# incomplete: %s", quoteWord(gap))
 	}
 	if len(t.Writes) == 0 {
-		p.line("# no gateway has recorded a write with versions")
+		p.line("# no gateway has recorded a write")
 	}
 	for _, u := range t.Writes {
-		p.line("# %s %s reports %s %s from %s to %s", u.Time.Format(time.DateTime), quoteWord(u.Service), quoteWord(u.Action),
-			quoteWord(u.Resource), quoteWord(u.Before), quoteWord(u.After))
+		facts := "from " + quoteWord(cmp.Or(u.Before, report.Unknown)) + " to " + quoteWord(u.After)
+		if !hasVersion(&u) {
+			facts = "by " + quoteWord(u.Route) + ", " + numberOfCalls(max(1, u.Count))
+		}
+		p.line("# %s %s reports %s %s %s", u.Time.Format(time.DateTime), quoteWord(u.Service), quoteWord(u.Action), quoteWord(u.Resource), facts)
 		p.line("%s", undoOf(&u))
 	}
 }
@@ -113,11 +118,30 @@ func printUndo(p *printer, t *api.Trace) {
 // quoteWord is shellQuote without backslashes, which fish reads as escapes even within quotes.
 func quoteWord(s string) string { return shellQuote(strings.ReplaceAll(s, `\`, "%5C")) }
 
+func hasVersion(u *api.Use) bool {
+	return u.Before != "" || u.After != "" && u.After != report.Unknown && u.After != report.Lost
+}
+
+// factsOf returns the arguments that the gateway added to a write.
+func factsOf(u *api.Use) url.Values {
+	own, _, _ := strings.Cut(u.Arguments, report.CallersArguments)
+	facts, _ := url.ParseQuery(own)
+	return facts
+}
+
+// githubRef matches a ref in GitHub's API. A push restores it.
+var githubRef = regexp.MustCompile(`^https://api\.github\.com/repos/([\w.-]+/[\w.-]+)/git/(refs/.+)$`)
+
 // undoOf returns a command that undoes a write, or a comment. An agent chose the names, and the
 // gateway may lie, so no value can become an option or another kind of URL.
 func undoOf(u *api.Use) string {
-	arguments, _ := url.ParseQuery(u.Arguments)
+	arguments := factsOf(u)
 	kind, ref, target := arguments.Get(report.ArgKind), arguments.Get(report.ArgRef), arguments.Get(report.ArgURL)
+	created := arguments.Get(report.ArgCreated)
+	if m := githubRef.FindStringSubmatch(cmp.Or(target, created)); m != nil && (kind == report.KindETag || strings.HasSuffix(u.Route, "/git/refs")) {
+		kind, target = report.KindPush, "https://github.com/"+m[1]
+		ref, _ = url.PathUnescape(m[2])
+	}
 	to, err := url.Parse(target)
 	if err != nil || to.Scheme != "https" && to.Scheme != "http" || len(u.Arguments) >= report.MaxArguments ||
 		strings.ContainsAny(ref, `\:*`) || strings.Contains(to.Path, `\`) || strings.ContainsFunc(ref+to.Path, unprintable) {
@@ -139,6 +163,14 @@ func undoOf(u *api.Use) string {
 		return "# the upstream did not confirm this push to " + quoteWord(ref) + ", so the caller may have made up both commits"
 	case kind == report.KindCommit && knowsAfter && after != "":
 		return "git revert -m 1 " + after
+	case created != "" && u.Before == report.Absent:
+		return "# it created " + quoteWord(created) + ": delete or close that"
+	case created != "":
+		return "# it created or changed " + quoteWord(created) + ", but the caller can influence that name: check it, and undo the write by hand"
+	case u.After == report.Lost:
+		return "# the gateway had too many writes to keep these versions: check the resource, and undo the writes by hand"
+	case !hasVersion(u):
+		return "# the upstream gave no version for this write: check the resource, and undo the write by hand"
 	case u.Before == report.Absent:
 		return "# it did not exist before: delete it"
 	case kind == report.KindObject && strings.HasPrefix(u.Resource, "buckets/"+bucket+"/") && !strings.Contains(key, "://"): // aws reads file://

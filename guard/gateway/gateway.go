@@ -115,6 +115,10 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		return
 	}
+	if rest, ok := strings.CutPrefix(r.RequestURI, description.RefusalsPath); ok {
+		g.serveRefusal(w, r, rest)
+		return
+	}
 	if name, ok := strings.CutPrefix(r.RequestURI, description.UpstreamsPath); ok && g.upstreams[name] != nil && !g.upstreams[name].ForwardAuth {
 		w.Header().Set(description.AudienceHeader, g.upstreams[name].Audience)
 		if r.Header["Authorization"] == nil { // each run asks for the audience in this way; the guard would report a refused call

@@ -75,12 +75,13 @@ func TestMCP(t *testing.T) {
 
 func TestMCPDescriptions(t *testing.T) {
 	for text, want := range map[string]string{
-		"{extends: mcp, forward_auth: true}":             "remove forward_auth",
-		"{extends: github, mcp: {}}":                     "remove hosts",
-		"{name: a, credential: {secret: b}, mcp: {}}":    "--secret",
-		"{name: a, mcp: {url: 'https://a.example/{b}'}}": "url is written",
-		"{name: a, mcp: {url: 'http://a.example/mcp'}}":  "without TLS",
-		"{name: a, mcp: {tools: {b: {argument: {}}}}}":   "not found",
+		"{extends: mcp, forward_auth: true}":               "remove forward_auth",
+		"{name: a, mcp: {tools: {b: {created_in: ['']}}}}": "places such as",
+		"{extends: github, mcp: {}}":                       "remove hosts",
+		"{name: a, credential: {secret: b}, mcp: {}}":      "--secret",
+		"{name: a, mcp: {url: 'https://a.example/{b}'}}":   "url is written",
+		"{name: a, mcp: {url: 'http://a.example/mcp'}}":    "without TLS",
+		"{name: a, mcp: {tools: {b: {argument: {}}}}}":     "not found",
 	} {
 		if _, err := description.Parse([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", text, err, want)

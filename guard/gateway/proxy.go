@@ -78,6 +78,9 @@ func (u *upstream) forward(w http.ResponseWriter, r *http.Request, c *call) {
 		return
 	}
 	defer resp.Body.Close()
+	if u.mcp != nil { // a call of a tool can take several round trips, or none
+		c.change.lookAfter(resp)
+	}
 	if resp.StatusCode == http.StatusSwitchingProtocols {
 		c.webSocket(w, out, resp)
 	} else if err := c.answer(w, resp); err != nil {
@@ -138,7 +141,9 @@ func (c *call) RoundTrip(out *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	err = c.accept(resp)
-	c.change.lookAfter(resp)
+	if u.mcp == nil {
+		c.change.lookAfter(resp)
+	}
 	c.meter.Answer(resp) // also a refused answer may be free
 	if err != nil {
 		_ = resp.Body.Close()

@@ -42,7 +42,10 @@ hosts:
   - {match: "GET /files/admin", refuse: "it shows keys"}
   - {match: "GET /blobs/{name}", action: read, resource: blobs, range: true, slashes: [name], query: {size: number}}
   - {match: "POST /pay/{to}", action: pay, resource: payments, json: true}
-  - {match: "POST /graphql", bounded: true, body: [application/json]}
+  - {match: "POST /graphql", bounded: true, body: [application/json], version: graphql, created_in: [/data/*/*/url]}
+  - {match: "POST /notes/{how}", action: write, resource: notes, created_in: [/url], version_in: [/rev, <ETag>], report_arguments: [created], query: {created: string}}
+  - {match: "PATCH /ref", action: push, resource: refs, version: get, version_in: [/object/sha]}
+  - {match: "POST /ask", action: write, resource: model, version: none}
   - {match: "GET /search", bounded: true, action: read}
   - {match: "PUT,DELETE /objects/{key}", action: write, resource: objects, any_query: true, version: head}
   - {match: "PUT /contents", action: push, resource: refs, version: commit}

@@ -119,7 +119,7 @@ func (u *upstream) buildGuard(cfg *Config) error {
 // guardRoute tells the guard how to read the query and the body of a route's calls.
 func (u *upstream) guardRoute(r *description.Route) guard.Route {
 	if u.mcp != nil {
-		return guard.Route{Call: u.mcp.Call, MaxBody: r.MaxBody}
+		return guard.Route{Call: u.readMessage, MaxBody: r.MaxBody}
 	}
 	route := guard.Route{Query: r.Kinds, JSON: r.JSON, MaxBody: r.MaxBody, ReportArguments: r.ReportArguments}
 	if !slices.Contains(r.Body, "*") {
@@ -164,6 +164,9 @@ func (u *upstream) judge(w http.ResponseWriter, r *http.Request, host, target st
 	c := &call{upstream: u, host: u.Host(host), target: target, next: next, authorization: r.Header.Get("Authorization"), mask: noMask}
 	c.Next, c.BodyUnseen = c, u.ForwardAuth
 	if c.Problem = c.find(r); c.Problem != nil {
+		if c.route == nil {
+			c.Problem = unrouted(*c.Problem, r.Method, host, target)
+		}
 		u.refused(w, r, &c.Call)
 		return c
 	}
@@ -172,9 +175,7 @@ func (u *upstream) judge(w http.ResponseWriter, r *http.Request, host, target st
 		c.Meter = &c.meter
 		defer c.meter.End()
 	}
-	if next == nil {
-		c.Outcome = c
-	}
+	c.Outcome = c
 	u.endpoints[c.route](w, r.WithContext(context.WithValue(r.Context(), callKey{}, c)), &c.Call)
 	return c
 }

@@ -2,12 +2,18 @@ package gateway
 
 import (
 	"io"
+	"log/slog"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
 
+	"github.com/writ-dev/writ/guard"
+	"github.com/writ-dev/writ/guard/gateway/description"
+	"github.com/writ-dev/writ/guard/guardtest"
 	"github.com/writ-dev/writ/guard/internal/reporting"
 )
 
@@ -32,7 +38,7 @@ func TestVersionsOfWrites(t *testing.T) {
 				w.Header().Set("X-Amz-Version-Id", "v"+r.Method)
 			}
 			switch r.Method + " " + r.URL.Path {
-			case "HEAD /objects/fresh", "PUT /files/failed":
+			case "HEAD /objects/fresh", "PUT /files/failed", "GET /ref":
 				w.WriteHeader(http.StatusNotFound)
 			case "PUT /files/echo":
 				w.Header().Set("ETag", rigKey)
@@ -51,10 +57,14 @@ func TestVersionsOfWrites(t *testing.T) {
 		at := func(path string) string { return "&url=" + url.QueryEscape("https://example.com"+path) }
 		const file, object = "1 bearer PUT /files/{path...} write files/", "1 bearer PUT,DELETE /objects/{key} write objects"
 		want("GET /files/a", "1 bearer GET /files/{path...} read files/a")
-		want("GET /nothing", "1 bearer not_described")
+		want("GET /nothing", "1 bearer GET example.com/nothing not_described")
+		want("DELETE /v1/hooks/12/T0aB3xK9/"+rigKey+"/keys?password=short", "1 bearer DELETE example.com/v1/hooks/12/*/*/keys not_described")
+		want("POST !/.well-known/writ/refusals/api?code=host_denied&method=CONNECT&host=0123456789abcdef.evil.example:443", "1 bearer CONNECT *.evil.example:443 host_denied")
+		want("POST !/.well-known/writ/refusals/api?code=resource_denied")
 		want("PUT /files/a", file+"a old new kind=etag")
 		want("PUT /files/failed", file+"failed")
 		want("PUT /files/echo", file+"echo old "+strings.Repeat("*", len(rigKey))+" kind=etag")
+		want("PATCH /ref", "1 bearer PATCH /ref push refs new kind=etag"+at("/ref"))
 		want("PUT /objects/a", object+" vHEAD vPUT kind=object"+at("/objects/a"))
 		want("PUT /objects/a?uploadId=1", object)
 		want("PUT /objects/fresh", object+" none vPUT kind=etag"+at("/objects/fresh"))
@@ -73,4 +83,81 @@ func TestVersionsOfWrites(t *testing.T) {
 				"0"+push+two+" kind=unconfirmed&ref=refs%2Fc"+at(path))
 		}
 	})
+}
+
+func TestEveryWriteIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var answer, sent string
+		x := newRig(t, false, func(w http.ResponseWriter, r *http.Request) {
+			body, _ := io.ReadAll(r.Body)
+			sent = string(body)
+			w.Header().Set("ETag", "of-the-answer")
+			w.Header().Set("Location", "https://ann:pass@example.com/7?signature=x")
+			if status, err := strconv.Atoi(strings.TrimPrefix(r.URL.Path, "/notes/")); err == nil {
+				w.WriteHeader(status)
+			}
+			_, _ = io.WriteString(w, strings.ReplaceAll(answer, "METHOD", r.Method))
+		})
+		reports, token := reporting.Of(x.Verifier), x.token()
+		const notes, graph, at = "POST /notes/{how} write notes", "POST /graphql read files/b/**", "&url=https%3A%2F%2Fexample.com%2F"
+		for _, c := range [][3]string{
+			{"POST /notes/200", `{"user":{"url":"no"},"a":"url","url":"n7","rev":3,"cut":"`, notes + " none 3 created=n7&kind=answer"},
+			{"POST /notes/200", `{"url":"` + rigKey + `"}`, notes + " none unknown created=" + strings.Repeat("%2A", len(rigKey)) + "&kind=answer"},
+			{"POST /notes/200", `<R><ETag>&quot;e&quot;</ETag></R>`, notes + ` "e" kind=answer`},
+			{"POST /notes/201", "", notes + " none unknown created=" + url.QueryEscape("https://*@example.com/7?*") + "&kind=answer"},
+			{"POST /notes/200", "", notes + " unknown"},
+			{"POST /notes/200?created=lie", "", notes + " unknown &&created=lie"},
+			{"POST /notes/502", `{"url":"help"}`, notes + " unknown"},
+			{"POST /notes/422", `{"url":"help"}`, notes},
+			{"POST /ask", "", "POST /ask write model"},
+			{"PATCH /ref", `{"object":{"sha":"METHOD"}}`, "PATCH /ref push refs GET PATCH kind=etag" + at + "ref"},
+			{`POST /graphql {"query":"{a}"}`, "", graph},
+			{`POST /graphql {"id":"stored"}`, "", graph + " unknown kind=mutation" + at + "graphql"},
+			{`POST /graphql {"query":"\u006dutation{a}"}`, "", graph + " unknown kind=mutation" + at + "graphql"},
+			{`POST /graphql {"query":"mutation{a}"}`, `{"data":{"a":{"issue":{"url":"i1"}}}}`, graph + " unknown created=i1&kind=mutation" + at + "graphql"},
+		} {
+			answer = c[1]
+			resp := x.open(token, c[0], "Content-Type", "application/json")
+			_, _ = io.Copy(io.Discard, resp.Body)
+			_ = resp.Body.Close()
+			synctest.Wait()
+			if reports.Want(t, "1 bearer "+c[2]); sent != strings.Join(strings.Fields(c[0])[2:], " ") {
+				t.Errorf("%s: the upstream got %q", c[0], sent)
+			}
+		}
+	})
+}
+
+// toolServer answers each message with one event.
+type toolServer string
+
+func (s toolServer) RoundTrip(*http.Request) (*http.Response, error) {
+	return &http.Response{StatusCode: http.StatusOK, Header: http.Header{"Content-Type": {"text/event-stream"}},
+		Body: io.NopCloser(strings.NewReader("data: " + string(s) + "\n\n"))}, nil
+}
+
+func TestWritesOfToolsAndBehindForwardAuth(t *testing.T) {
+	x := &rig{Authority: guardtest.For(t), t: t}
+	reports := reporting.Of(x.Verifier)
+	config := func(text string) Config {
+		d, err := description.Parse([]byte("{name: a, audience: corp, " + text + "}"))
+		x.must(err)
+		return Config{Upstreams: []*description.Upstream{d}, Verifiers: map[string]guard.Verifier{"corp": x.Verifier}, Logger: slog.New(slog.DiscardHandler)}
+	}
+	g, err := Wrap(config(`mcp: {tools: {get: {action: read}, add: {created_in: [/result/content/0/text/id]}, "*": {}}}`),
+		toolServer(`{"id":1,"result":{"content":[{"text":"{\"id\":42}"}]}}`), nil)
+	x.must(err)
+	send := func(method, path, body string) {
+		r := httptest.NewRequest(method, path, strings.NewReader(body))
+		r.Header.Set("Authorization", "Bearer "+x.Token(t).Text())
+		g.ServeHTTP(httptest.NewRecorder(), r)
+	}
+	for _, tool := range []string{"get", "add", "other"} {
+		send("POST", "/mcp", `{"id":1,"method":"tools/call","params":{"name":"`+tool+`"}}`)
+	}
+	reports.Want(t, "1 bearer get read get", "1 bearer add call add none unknown created=42&kind=answer", "1 bearer other call other unknown")
+	g, err = New(config(`forward_auth: true, hosts: [{origin: "https://a.example", routes: [{match: DELETE /b, action: write, resource: b}]}]`))
+	x.must(err)
+	send("DELETE", extAuthzPath+"a/b", "")
+	reports.Want(t, "1 bearer DELETE /b write b unknown")
 }

@@ -10,12 +10,15 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"net/url"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/writ-dev/writ/authority/grant"
+	"github.com/writ-dev/writ/caveats/pop"
 	"github.com/writ-dev/writ/guard/gateway/description"
 	"github.com/writ-dev/writ/internal/host"
 )
@@ -28,6 +31,7 @@ const (
 
 	maxBranches = 256              // that live at a time
 	closeWait   = 2 * time.Second  // for the end of a branch
+	tellWait    = 5 * time.Second  // for the report of a refusal
 	checkEvery  = time.Second      // while a connection to an open host lasts
 	checkWait   = 10 * time.Second // for the answer to one check
 )
@@ -42,8 +46,47 @@ type branch struct {
 	cancel    context.CancelFunc
 	below     int // number of live branches below this one; guarded by Side.mu
 
+	last atomic.Pointer[sentToken]
+
 	checking  sync.Mutex
 	goodUntil int64 // by host.BootTime; see checkAccess; guarded by checking
+}
+
+// sentToken is the token of a branch's last call.
+type sentToken struct{ upstream, text string }
+
+// deny refuses a call to a host, and has the gateway report that.
+func (s *Side) deny(w http.ResponseWriter, r *http.Request, b *branch, host string, status int, code, detail string) {
+	b.tellRefusal(s.cfg.Gateway, b.upstreams, code, r.Method, host)
+	refuse(w, r, status, code, detail)
+}
+
+// tellRefusal reports a refusal at the first of the upstreams for which the run gets a token. The
+// caller waits for it, so a flood of refusals needs no queue.
+func (b *branch) tellRefusal(g *Gateway, upstreams []*description.Summary, code, method, host string) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(b.ctx), tellWait)
+	defer cancel()
+	query := url.Values{"code": {code}, "method": {fmt.Sprintf("%.16s", method)}, "host": {fmt.Sprintf("%.260s", host)}}.Encode()
+	told := func(via http.RoundTripper, upstream string, header http.Header) bool {
+		r, err := http.NewRequestWithContext(ctx, http.MethodPost, g.origin+description.RefusalsPath+upstream+"?"+query, nil)
+		if err != nil {
+			return false
+		}
+		r.Header = header
+		resp, err := via.RoundTrip(r)
+		if err == nil {
+			_ = resp.Body.Close()
+		}
+		return err == nil
+	}
+	for _, u := range upstreams {
+		if told(b.run.Transport(u.Audience, g.transport), u.Name, http.Header{}) {
+			return
+		}
+	}
+	if last := b.last.Load(); last != nil { // an ended token still names the run
+		told(g.transport, last.upstream, http.Header{"Authorization": {pop.Header + " " + last.text}})
+	}
 }
 
 // checkAccess returns an error unless the gateway has accepted a token of b within checkEvery.

@@ -49,7 +49,7 @@ func (s *Side) forwardByHost(w http.ResponseWriter, r *http.Request, b *branch) 
 	host := plainHost(r.Host)
 	u := lookup(b.upstreams, "", host)
 	if u == nil {
-		refuse(w, r, http.StatusForbidden, "host_denied", fmt.Sprintf("no upstream of this run has the host %q", host))
+		s.deny(w, r, b, host, http.StatusForbidden, "host_denied", fmt.Sprintf("no upstream of this run has the host %q", host))
 		return
 	}
 	s.forward(w, r, b, u, host, strings.TrimPrefix(r.URL.EscapedPath(), "/"), false)
@@ -62,7 +62,7 @@ func (s *Side) forwardByPath(w http.ResponseWriter, r *http.Request, b *branch) 
 	host = strings.Replace(host, "%3A", ":", 1) // boto3 escapes the colon before a port
 	u := lookup(b.upstreams, name, host)
 	if u == nil || name == "" {
-		refuse(w, r, http.StatusForbidden, "host_denied", fmt.Sprintf("this run has no upstream %q with the host %q", name, host))
+		s.deny(w, r, b, host, http.StatusForbidden, "host_denied", fmt.Sprintf("this run has no upstream %q with the host %q", name, host))
 		return
 	}
 	s.forward(w, r, b, u, host, path, true)
@@ -74,7 +74,7 @@ func (s *Side) forward(w http.ResponseWriter, r *http.Request, b *branch, u *des
 	g := s.cfg.Gateway
 	target, err := url.Parse(g.origin + "/" + u.Name + "/" + host + "/" + path)
 	if err != nil || slices.ContainsFunc(strings.Split(target.Path, "/"), func(s string) bool { return s == "." || s == ".." }) {
-		refuse(w, r, http.StatusBadRequest, "bad_request", "the path must not have dot segments")
+		s.deny(w, r, b, host, http.StatusBadRequest, "bad_request", "the path must not have dot segments")
 		return
 	}
 	target.RawQuery = r.URL.RawQuery
@@ -86,9 +86,13 @@ func (s *Side) forward(w http.ResponseWriter, r *http.Request, b *branch, u *des
 	}
 	token, err := b.run.Token(r.Context(), u.Audience)
 	if err != nil {
+		if status, _ := failureOf(err); status == http.StatusForbidden {
+			b.tellRefusal(g, nil, "no_token", r.Method, host)
+		}
 		failed(w, r, fmt.Errorf("the run gets no token: %w", err))
 		return
 	}
+	b.last.Store(&sentToken{u.Name, token.Text})
 	stream := rand.Text()
 	defer time.AfterFunc(token.Left()/4, func() { g.extend(r.Context(), b.run, u.Audience, stream, token) }).Stop()
 	proxy := httputil.ReverseProxy{

@@ -143,7 +143,7 @@ func (s *Side) serve(w http.ResponseWriter, r *http.Request) {
 	_, socket := conn.(*net.UnixConn)
 	switch {
 	case in != nil && !in.agrees(r):
-		refuse(w, r, http.StatusMisdirectedRequest, "misdirected", "CONNECT, the TLS server name and Host must name the same host")
+		s.deny(w, r, b, plainHost(r.Host), http.StatusMisdirectedRequest, "misdirected", "CONNECT, the TLS server name and Host must name the same host")
 	case r.Method == http.MethodConnect:
 		s.connect(w, r, b)
 	case in != nil, socket, r.URL.IsAbs():

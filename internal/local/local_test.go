@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/writ-dev/writ/authority/grant"
+	"github.com/writ-dev/writ/authority/operator"
 	"github.com/writ-dev/writ/capability/revocation"
 	"github.com/writ-dev/writ/guard/gateway/description"
 )
@@ -104,6 +105,22 @@ func TestOtherHosts(t *testing.T) {
 		t.Errorf("%d calls and %d reports, want 0 and 1", calls.Load(), reports.Load())
 	}
 	a.expect(trusting(a), a.request("GET", other.URL), "200 ")
+
+	// The run gets no more tokens, so its last one names it.
+	s, a = r.start(t, Config{}, grant.Config{})
+	a.call("GET", "$DOCS_URL/a", "200 ")
+	check(t, s.cfg.Run.Close(t.Context()))
+	a.call("PUT", "$WRIT_RUN/docs/late.example/", "host_denied")
+
+	counts := make(map[string]uint64)
+	check(t, r.replicas[0].Close()) // it sends its reports
+	for _, u := range must(r.node.Root().Uses(t.Context(), operator.UseQuery{Subject: "agent", Refused: true})).Uses {
+		counts[u.Action+" "+u.Resource] += u.Count
+		counts[u.Code] += u.Count
+	}
+	if counts["CONNECT "+at.Host] != 2 || counts["host_denied"] != 11 || counts["misdirected"] != 2 || counts["PUT late.example"] != 1 {
+		t.Errorf("reported: %v", counts)
+	}
 }
 
 func TestOpenHosts(t *testing.T) {

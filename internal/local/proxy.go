@@ -33,13 +33,13 @@ func (s *Side) connect(w http.ResponseWriter, r *http.Request, b *branch) {
 		}
 	case s.open.has(target) || slices.ContainsFunc(b.upstreams, func(u *description.Summary) bool { return slices.Contains(u.Open, host) }):
 		if err := b.checkAccess(s.cfg.Gateway); err != nil {
-			refuse(w, r, http.StatusForbidden, "host_denied", "open hosts need a run that the gateway accepts: "+err.Error())
+			s.deny(w, r, b, target, http.StatusForbidden, "host_denied", "open hosts need a run that the gateway accepts: "+err.Error())
 			return
 		}
 		dialer := net.Dialer{Timeout: 30 * time.Second, Control: s.open.checkAddress}
 		far, err := dialer.DialContext(r.Context(), "tcp", target)
 		if e, ok := errors.AsType[internalAddress](err); ok {
-			s.refuseHost(w, r, string(e))
+			s.refuseHost(w, r, b, string(e))
 			return
 		}
 		if err != nil {
@@ -60,11 +60,11 @@ func (s *Side) connect(w http.ResponseWriter, r *http.Request, b *branch) {
 			splice(ctx, t, far)
 		}
 	default:
-		s.refuseHost(w, r, target)
+		s.refuseHost(w, r, b, target)
 	}
 }
 
-func (s *Side) refuseHost(w http.ResponseWriter, r *http.Request, target string) {
+func (s *Side) refuseHost(w http.ResponseWriter, r *http.Request, b *branch, target string) {
 	s.mu.Lock()
 	report := s.cfg.Refused != nil && !s.reported[target] && len(s.reported) < maxReported
 	if report {
@@ -74,7 +74,7 @@ func (s *Side) refuseHost(w http.ResponseWriter, r *http.Request, target string)
 	if report {
 		s.cfg.Refused(target)
 	}
-	refuse(w, r, http.StatusForbidden, "host_denied", fmt.Sprintf("%q is neither an upstream of this run nor named with --open", target))
+	s.deny(w, r, b, strings.ToLower(r.Host), http.StatusForbidden, "host_denied", fmt.Sprintf("%q is neither an upstream of this run nor named with --open", target))
 }
 
 // tunnel is a client's connection after CONNECT.

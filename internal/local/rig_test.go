@@ -44,6 +44,7 @@ hosts:
 // rig is a real authority and a real gateway, before the upstreams docs and mail.
 type rig struct {
 	node     *authoritytest.Node
+	replicas []io.Closer
 	gateway  *Gateway
 	upstream *http.ServeMux
 	extended chan struct{} // receives after the gateway has answered an extension
@@ -82,7 +83,8 @@ func newRig(t *testing.T) *rig {
 	secret := credential.Secret{Name: "shared", Kind: credential.KindHeader, Value: []byte("the-real-key")}
 	for _, name := range []string{"docs", "mail"} {
 		cfg.Upstreams = append(cfg.Upstreams, must(description.Parse(fmt.Appendf(nil, testDescription, name, strings.ToUpper(name), upstream.Listener.Addr(), ca))))
-		cfg.Verifiers[name] = r.node.Replica(t, name, name).Verifier()
+		replica := r.node.Replica(t, name, name)
+		cfg.Verifiers[name], r.replicas = replica.Verifier(), append(r.replicas, replica)
 		secret.Targets = append(secret.Targets, credential.Target{Origin: "https://" + name + ".example.com", Header: "Authorization", Format: "Bearer {}"})
 	}
 	cfg.Credentials = must(credential.Fixed(secret))

@@ -41,7 +41,7 @@ func (h *Host) Map(method, target string, header http.Header) (Call, error) {
 	}
 	r := h.route(method, segments)
 	if r == nil {
-		return Call{}, fmt.Errorf("%w: no route of %s matches %s %s", ErrNotDescribed, h.Name, method, path)
+		return Call{}, fmt.Errorf("%w: no route of %s matches %s with this path", ErrNotDescribed, h.Name, method) // the path may hold a secret
 	}
 	if r.Slashes != nil { // the upstream may decode them before it chooses its route
 		if other := h.route(method, strings.Split(strings.Join(segments, "/"), "/")); other != nil && other != r {

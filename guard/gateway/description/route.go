@@ -13,6 +13,7 @@ import (
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/caveats"
 	"github.com/writ-dev/writ/guard/gateway/internal/meter"
+	"github.com/writ-dev/writ/guard/gateway/internal/place"
 )
 
 // Route describes the calls that match a pattern.
@@ -49,9 +50,10 @@ type Route struct {
 	WebSocket     bool     `yaml:"websocket,omitempty"` // the call may become a WebSocket
 	// Cost prices the calls for max-units. Without it, such tokens are refused.
 	Cost *meter.Cost `yaml:"cost,omitempty"`
-	// Version says how the gateway finds the versions around a write: VersionHead or VersionCommit.
-	// Without it, they are the call's If-Match and the answer's ETag.
-	Version string `yaml:"version,omitempty"`
+	// Version says how the gateway finds the versions around a write: see VersionHead. Without it and
+	// without Places, they are the call's If-Match and the answer's ETag or Location.
+	Version      string `yaml:"version,omitempty"`
+	place.Places `yaml:",inline"`
 	// ReportArguments names the arguments that use reports contain.
 	ReportArguments []string `yaml:"report_arguments,omitempty"`
 
@@ -70,9 +72,14 @@ const (
 
 // The values of Route.Version.
 const (
-	VersionHead   = "head"   // the gateway sends HEAD before the write
-	VersionCommit = "commit" // the answer describes a new commit, as GitHub's API does
+	VersionHead    = "head"    // the gateway sends HEAD before the write
+	VersionCommit  = "commit"  // the answer describes a new commit, as GitHub's API does
+	VersionGet     = "get"     // the gateway sends GET before the write, and reads VersionIn there too
+	VersionGraphQL = "graphql" // only mutations are writes
+	VersionNone    = "none"    // the calls change nothing
 )
+
+var versions = []string{VersionHead, VersionGet, VersionCommit, VersionGraphQL, VersionNone}
 
 // part is a segment of a pattern or of a resource.
 type part struct {
@@ -138,12 +145,12 @@ func precedence(a, b *Route) int {
 }
 
 func (r *Route) compile(u *Upstream, path string) error {
-	if err := r.compilePath(u, path); err != nil {
+	if err := cmp.Or(r.compilePath(u, path), r.Check()); err != nil {
 		return err
 	}
 	switch {
-	case r.Version != "" && r.Version != VersionHead && r.Version != VersionCommit:
-		return fmt.Errorf("version: want %s or %s", VersionHead, VersionCommit)
+	case r.Version != "" && !slices.Contains(versions, r.Version):
+		return fmt.Errorf("version: want one of %s", strings.Join(versions, ", "))
 	case r.Refuse != "":
 		if r.Action != "" || r.Resource != "" || r.Bounded || r.Git != "" {
 			return errors.New("a route with refuse has no action or resource")

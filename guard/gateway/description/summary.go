@@ -19,6 +19,9 @@ const (
 	StreamHeader = "Writ-Stream"
 	// StreamsPath, followed by that id, takes a POST with the next token of the call.
 	StreamsPath = "/.well-known/writ/streams/"
+	// RefusalsPath, followed by an upstream's name, takes a POST about a call that writ run has
+	// refused. The query has code, method and host. The gateway refuses the POST, and so reports it.
+	RefusalsPath = "/.well-known/writ/refusals/"
 	// LearnHeader, in a request, asks for CallHeader in the answer.
 	LearnHeader = "Writ-Learn"
 	// CallHeader has an action, a space, and a resource with percent-encoded segments. It

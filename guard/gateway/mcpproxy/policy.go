@@ -16,6 +16,7 @@ import (
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/caveats"
 	"github.com/writ-dev/writ/guard"
+	"github.com/writ-dev/writ/guard/gateway/internal/place"
 	"github.com/writ-dev/writ/guard/internal/room"
 )
 
@@ -41,6 +42,8 @@ type Tool struct {
 	// "owner/repo" joins two arguments. Caveats see no other argument: a caller could otherwise
 	// satisfy a caveat with an argument that the tool ignores.
 	Arguments map[string][]string `yaml:"arguments"`
+	// Places locates the facts about a write in the server's response.
+	place.Places `yaml:",inline"`
 }
 
 // Policy checks the messages between clients and one server. It is safe for concurrent use.
@@ -60,6 +63,9 @@ func NewPolicy(name string, d Description) (*Policy, error) {
 	for tool, t := range d.Tools {
 		if t.Action != "" && !caveats.ValidName(t.Action) {
 			return nil, fmt.Errorf("tool %q: action %q: want one word", tool, t.Action)
+		}
+		if err := t.Check(); err != nil {
+			return nil, fmt.Errorf("tool %q: %w", tool, err)
 		}
 		if tool == "*" && len(t.Arguments) > 0 {
 			return nil, errors.New(`tool "*" has arguments: name each tool that reads them`)

@@ -57,6 +57,9 @@ type Problem struct {
 	Status int
 	Code   string
 	Detail string
+	// Method and Target are the action and the resource of a call without a route, in logs and reports.
+	Method string
+	Target []string
 }
 
 // Error returns the detail.

@@ -32,6 +32,7 @@ hosts:
   routes:
   - match: POST /v1/messages
     action: generate
+    version: none
     resource: messages
     json: true
     query: {beta: bool}
@@ -68,7 +69,7 @@ hosts:
   - {match: "GET /v1/models/{model}", action: read, resource: "models/{model}", any_query: true, cost: free}
 
   # A batch names its models inside its requests, so it has no arguments.
-  - {match: "POST /v1/messages/batches", action: generate, resource: messages/batches, body: [application/json], any_query: true}
+  - {match: "POST /v1/messages/batches", action: generate, resource: messages/batches, body: [application/json], any_query: true, created_in: [/id]}
   - {match: "GET /v1/messages/batches", action: read, resource: messages/batches, any_query: true, cost: free}
   - {match: "GET /v1/messages/batches/{id}", action: read, resource: "messages/batches/{id}", any_query: true, cost: free}
   - {match: "GET /v1/messages/batches/{id}/results", action: read, resource: "messages/batches/{id}/results", any_query: true, cost: free}
@@ -76,5 +77,5 @@ hosts:
   - {match: "GET /v1/files", action: read, resource: files, any_query: true, cost: free}
   - {match: "GET /v1/files/{id}", action: read, resource: "files/{id}", any_query: true, cost: free}
   - {match: "GET /v1/files/{id}/content", action: read, resource: "files/{id}/content", any_query: true, cost: free}
-  - {match: "POST /v1/files", action: write, resource: files, body: [multipart/form-data], any_query: true, max_body: 536870912}
+  - {match: "POST /v1/files", action: write, resource: files, body: [multipart/form-data], any_query: true, max_body: 536870912, created_in: [/id]}
   - {match: "DELETE /v1/files/{id}", action: write, resource: "files/{id}", any_query: true, cost: free}

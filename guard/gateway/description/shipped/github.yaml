@@ -31,7 +31,8 @@ hosts:
       - {match: "GET /user", action: read, resource: user}
 
       # These calls name no repository. Only the credential limits them.
-      - {match: "POST /graphql", bounded: true, body: [application/json]}
+      - {match: "POST /graphql", bounded: true, body: [application/json], version: graphql,
+         created_in: [/data/*/*/url, /data/*/*/*/url, /data/*/*/id, /data/*/*/*/id]}
       - {match: "GET /search/{kind}", bounded: true, action: read, any_query: true}
       - {match: "GET /issues", bounded: true, action: read, any_query: true}
       - {match: "GET /user/repos", bounded: true, action: read, any_query: true}
@@ -65,62 +66,62 @@ hosts:
       - {match: "GET /repos/{owner}/{repo}/git/{object...}", action: read, resource: "repos/{owner}/{repo}/git", any_query: true, slashes: [object]}
       - {match: "GET /repos/{owner}/{repo}/tarball/{commit...}", action: read, resource: "repos/{owner}/{repo}/git", any_query: true, slashes: [commit]}
       - {match: "GET /repos/{owner}/{repo}/zipball/{commit...}", action: read, resource: "repos/{owner}/{repo}/git", any_query: true, slashes: [commit]}
-      - {match: "POST /repos/{owner}/{repo}/git/blobs", action: push, resource: "repos/{owner}/{repo}/git", body: [application/json]}
-      - {match: "POST /repos/{owner}/{repo}/git/trees", action: push, resource: "repos/{owner}/{repo}/git", body: [application/json]}
-      - {match: "POST /repos/{owner}/{repo}/git/commits", action: push, resource: "repos/{owner}/{repo}/git", body: [application/json]}
-      - {match: "POST /repos/{owner}/{repo}/git/tags", action: push, resource: "repos/{owner}/{repo}/git", body: [application/json]}
+      - {match: "POST /repos/{owner}/{repo}/git/blobs", action: push, resource: "repos/{owner}/{repo}/git", body: [application/json], version_in: [/sha]}
+      - {match: "POST /repos/{owner}/{repo}/git/trees", action: push, resource: "repos/{owner}/{repo}/git", body: [application/json], version_in: [/sha]}
+      - {match: "POST /repos/{owner}/{repo}/git/commits", action: push, resource: "repos/{owner}/{repo}/git", body: [application/json], version_in: [/sha]}
+      - {match: "POST /repos/{owner}/{repo}/git/tags", action: push, resource: "repos/{owner}/{repo}/git", body: [application/json], version_in: [/sha]}
 
       # Refs. The argument ref is a full name. Where GitHub would ignore a member of that
       # name, the body has no arguments, so that a limit on ref refuses the call.
-      - {match: "POST /repos/{owner}/{repo}/git/refs", action: push, resource: "repos/{owner}/{repo}/refs", json: true}
-      - {match: "PATCH,DELETE /repos/{owner}/{repo}/git/refs/{name...}", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json], slashes: [name]}
+      - {match: "POST /repos/{owner}/{repo}/git/refs", action: push, resource: "repos/{owner}/{repo}/refs", json: true, created_in: [/url], version_in: [/object/sha]}
+      - {match: "PATCH,DELETE /repos/{owner}/{repo}/git/refs/{name...}", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json], slashes: [name], version: get, version_in: [/object/sha]}
       - {match: "PUT,DELETE /repos/{owner}/{repo}/contents/{path...}", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json], slashes: [path], version: commit}
       - {match: "POST /repos/{owner}/{repo}/merges", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json], version: commit}
       - {match: "PUT /repos/{owner}/{repo}/pulls/{number}/merge", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json], version: commit}
       - {match: "PUT /repos/{owner}/{repo}/pulls/{number}/update-branch", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json]}
-      - {match: "POST /repos/{owner}/{repo}/releases", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json]}
-      - {match: "PATCH /repos/{owner}/{repo}/releases/{id}", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json]}
+      - {match: "POST /repos/{owner}/{repo}/releases", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json], created_in: [/html_url]}
+      - {match: "PATCH /repos/{owner}/{repo}/releases/{id}", action: push, resource: "repos/{owner}/{repo}/refs", body: [application/json], version: get, version_in: [/updated_at]}
 
       # Issues. GitHub also serves the comments and labels of pull requests here.
       - {match: "GET /repos/{owner}/{repo}/issues", action: read, resource: "repos/{owner}/{repo}/issues", any_query: true}
       - {match: "GET /repos/{owner}/{repo}/issues/{rest...}", action: read, resource: "repos/{owner}/{repo}/issues/{rest...}", any_query: true}
-      - {match: "POST /repos/{owner}/{repo}/issues", action: write, resource: "repos/{owner}/{repo}/issues", json: true}
-      - {match: "PATCH /repos/{owner}/{repo}/issues/{number}", action: write, resource: "repos/{owner}/{repo}/issues/{number}", json: true}
-      - {match: "POST /repos/{owner}/{repo}/issues/{number}/comments", action: write, resource: "repos/{owner}/{repo}/issues/{number}/comments", json: true}
-      - {match: "POST /repos/{owner}/{repo}/issues/{number}/reactions", action: write, resource: "repos/{owner}/{repo}/issues/{number}/reactions", json: true}
-      - {match: "POST,DELETE /repos/{owner}/{repo}/issues/{number}/assignees", action: write, resource: "repos/{owner}/{repo}/issues/{number}/assignees", json: true}
+      - {match: "POST /repos/{owner}/{repo}/issues", action: write, resource: "repos/{owner}/{repo}/issues", json: true, created_in: [/html_url]}
+      - {match: "PATCH /repos/{owner}/{repo}/issues/{number}", action: write, resource: "repos/{owner}/{repo}/issues/{number}", json: true, version: get, version_in: [/updated_at]}
+      - {match: "POST /repos/{owner}/{repo}/issues/{number}/comments", action: write, resource: "repos/{owner}/{repo}/issues/{number}/comments", json: true, created_in: [/html_url]}
+      - {match: "POST /repos/{owner}/{repo}/issues/{number}/reactions", action: write, resource: "repos/{owner}/{repo}/issues/{number}/reactions", json: true, created_in: [/id]}
+      - {match: "POST,DELETE /repos/{owner}/{repo}/issues/{number}/assignees", action: write, resource: "repos/{owner}/{repo}/issues/{number}/assignees", json: true, version_in: [/updated_at]}
       - {match: "PUT,DELETE /repos/{owner}/{repo}/issues/{number}/lock", action: write, resource: "repos/{owner}/{repo}/issues/{number}/lock", json: true}
       - {match: "POST,PUT,DELETE /repos/{owner}/{repo}/issues/{number}/labels", action: write, resource: "repos/{owner}/{repo}/issues/{number}/labels", body: [application/json]}
       - {match: "DELETE /repos/{owner}/{repo}/issues/{number}/labels/{label}", action: write, resource: "repos/{owner}/{repo}/issues/{number}/labels", slashes: [label]}
-      - {match: "PATCH,DELETE /repos/{owner}/{repo}/issues/comments/{id}", action: write, resource: "repos/{owner}/{repo}/issues/comments/{id}", json: true}
+      - {match: "PATCH,DELETE /repos/{owner}/{repo}/issues/comments/{id}", action: write, resource: "repos/{owner}/{repo}/issues/comments/{id}", json: true, version: get, version_in: [/updated_at]}
       - {match: "GET /repos/{owner}/{repo}/assignees", action: read, resource: "repos/{owner}/{repo}/issues/assignees", any_query: true}
       - {match: "GET /repos/{owner}/{repo}/labels", action: read, resource: "repos/{owner}/{repo}/issues/labels", any_query: true}
       - {match: "GET /repos/{owner}/{repo}/labels/{label}", action: read, resource: "repos/{owner}/{repo}/issues/labels", any_query: true, slashes: [label]}
-      - {match: "POST /repos/{owner}/{repo}/labels", action: write, resource: "repos/{owner}/{repo}/issues/labels", json: true}
-      - {match: "PATCH,DELETE /repos/{owner}/{repo}/labels/{label}", action: write, resource: "repos/{owner}/{repo}/issues/labels", json: true, slashes: [label]}
+      - {match: "POST /repos/{owner}/{repo}/labels", action: write, resource: "repos/{owner}/{repo}/issues/labels", json: true, created_in: [/url]}
+      - {match: "PATCH,DELETE /repos/{owner}/{repo}/labels/{label}", action: write, resource: "repos/{owner}/{repo}/issues/labels", json: true, slashes: [label], version: get}
       - {match: "GET /repos/{owner}/{repo}/milestones", action: read, resource: "repos/{owner}/{repo}/issues/milestones", any_query: true}
       - {match: "GET /repos/{owner}/{repo}/milestones/{number}", action: read, resource: "repos/{owner}/{repo}/issues/milestones", any_query: true}
-      - {match: "POST /repos/{owner}/{repo}/milestones", action: write, resource: "repos/{owner}/{repo}/issues/milestones", json: true}
-      - {match: "PATCH,DELETE /repos/{owner}/{repo}/milestones/{number}", action: write, resource: "repos/{owner}/{repo}/issues/milestones", json: true}
+      - {match: "POST /repos/{owner}/{repo}/milestones", action: write, resource: "repos/{owner}/{repo}/issues/milestones", json: true, created_in: [/html_url]}
+      - {match: "PATCH,DELETE /repos/{owner}/{repo}/milestones/{number}", action: write, resource: "repos/{owner}/{repo}/issues/milestones", json: true, version: get, version_in: [/updated_at]}
 
       # Pull requests.
       - {match: "GET /repos/{owner}/{repo}/pulls", action: read, resource: "repos/{owner}/{repo}/pulls", any_query: true}
       - {match: "GET /repos/{owner}/{repo}/pulls/{rest...}", action: read, resource: "repos/{owner}/{repo}/pulls/{rest...}", any_query: true}
       - {match: "GET /repos/{owner}/{repo}/commits/{commit}/pulls", action: read, resource: "repos/{owner}/{repo}/pulls", any_query: true}
-      - {match: "POST /repos/{owner}/{repo}/pulls", action: write, resource: "repos/{owner}/{repo}/pulls", json: true}
-      - {match: "PATCH /repos/{owner}/{repo}/pulls/{number}", action: write, resource: "repos/{owner}/{repo}/pulls/{number}", json: true}
-      - {match: "POST /repos/{owner}/{repo}/pulls/{number}/comments", action: write, resource: "repos/{owner}/{repo}/pulls/{number}/comments", json: true}
-      - {match: "POST /repos/{owner}/{repo}/pulls/{number}/comments/{id}/replies", action: write, resource: "repos/{owner}/{repo}/pulls/{number}/comments", json: true}
-      - {match: "POST /repos/{owner}/{repo}/pulls/{number}/reviews", action: write, resource: "repos/{owner}/{repo}/pulls/{number}/reviews", json: true}
+      - {match: "POST /repos/{owner}/{repo}/pulls", action: write, resource: "repos/{owner}/{repo}/pulls", json: true, created_in: [/html_url]}
+      - {match: "PATCH /repos/{owner}/{repo}/pulls/{number}", action: write, resource: "repos/{owner}/{repo}/pulls/{number}", json: true, version: get, version_in: [/updated_at]}
+      - {match: "POST /repos/{owner}/{repo}/pulls/{number}/comments", action: write, resource: "repos/{owner}/{repo}/pulls/{number}/comments", json: true, created_in: [/html_url]}
+      - {match: "POST /repos/{owner}/{repo}/pulls/{number}/comments/{id}/replies", action: write, resource: "repos/{owner}/{repo}/pulls/{number}/comments", json: true, created_in: [/html_url]}
+      - {match: "POST /repos/{owner}/{repo}/pulls/{number}/reviews", action: write, resource: "repos/{owner}/{repo}/pulls/{number}/reviews", json: true, created_in: [/html_url]}
       - {match: "POST /repos/{owner}/{repo}/pulls/{number}/reviews/{id}/events", action: write, resource: "repos/{owner}/{repo}/pulls/{number}/reviews", json: true}
-      - {match: "POST,DELETE /repos/{owner}/{repo}/pulls/{number}/requested_reviewers", action: write, resource: "repos/{owner}/{repo}/pulls/{number}/requested_reviewers", json: true}
-      - {match: "PATCH,DELETE /repos/{owner}/{repo}/pulls/comments/{id}", action: write, resource: "repos/{owner}/{repo}/pulls/comments/{id}", json: true}
+      - {match: "POST,DELETE /repos/{owner}/{repo}/pulls/{number}/requested_reviewers", action: write, resource: "repos/{owner}/{repo}/pulls/{number}/requested_reviewers", json: true, version_in: [/updated_at]}
+      - {match: "PATCH,DELETE /repos/{owner}/{repo}/pulls/comments/{id}", action: write, resource: "repos/{owner}/{repo}/pulls/comments/{id}", json: true, version: get, version_in: [/updated_at]}
 
       # Releases. Making or changing one can make a tag: see refs.
       - {match: "GET /repos/{owner}/{repo}/releases", action: read, resource: "repos/{owner}/{repo}/releases", any_query: true}
       - {match: "GET /repos/{owner}/{repo}/releases/{rest...}", action: read, resource: "repos/{owner}/{repo}/releases/{rest...}", any_query: true, slashes: [rest]}
-      - {match: "DELETE /repos/{owner}/{repo}/releases/{id}", action: write, resource: "repos/{owner}/{repo}/releases/{id}"}
-      - {match: "PATCH,DELETE /repos/{owner}/{repo}/releases/assets/{id}", action: write, resource: "repos/{owner}/{repo}/releases/assets/{id}", json: true}
+      - {match: "DELETE /repos/{owner}/{repo}/releases/{id}", action: write, resource: "repos/{owner}/{repo}/releases/{id}", version: get, version_in: [/updated_at]}
+      - {match: "PATCH,DELETE /repos/{owner}/{repo}/releases/assets/{id}", action: write, resource: "repos/{owner}/{repo}/releases/assets/{id}", json: true, version: get, version_in: [/updated_at]}
 
       # Workflows, checks and statuses.
       - {match: "GET /repos/{owner}/{repo}/actions/runs", action: read, resource: "repos/{owner}/{repo}/actions/runs", any_query: true}
@@ -138,15 +139,15 @@ hosts:
       - {match: "GET /repos/{owner}/{repo}/check-runs/{rest...}", action: read, resource: "repos/{owner}/{repo}/checks", any_query: true}
       - {match: "GET /repos/{owner}/{repo}/commits/{commit}/check-suites", action: read, resource: "repos/{owner}/{repo}/checks", any_query: true}
       - {match: "GET /repos/{owner}/{repo}/check-suites/{rest...}", action: read, resource: "repos/{owner}/{repo}/checks", any_query: true}
-      - {match: "POST /repos/{owner}/{repo}/check-runs", action: write, resource: "repos/{owner}/{repo}/checks", json: true}
-      - {match: "PATCH /repos/{owner}/{repo}/check-runs/{id}", action: write, resource: "repos/{owner}/{repo}/checks", json: true}
+      - {match: "POST /repos/{owner}/{repo}/check-runs", action: write, resource: "repos/{owner}/{repo}/checks", json: true, created_in: [/html_url]}
+      - {match: "PATCH /repos/{owner}/{repo}/check-runs/{id}", action: write, resource: "repos/{owner}/{repo}/checks", json: true, version: get}
       - {match: "GET /repos/{owner}/{repo}/commits/{commit}/status", action: read, resource: "repos/{owner}/{repo}/statuses", any_query: true}
       - {match: "GET /repos/{owner}/{repo}/commits/{commit}/statuses", action: read, resource: "repos/{owner}/{repo}/statuses", any_query: true}
-      - {match: "POST /repos/{owner}/{repo}/statuses/{commit}", action: write, resource: "repos/{owner}/{repo}/statuses", json: true}
+      - {match: "POST /repos/{owner}/{repo}/statuses/{commit}", action: write, resource: "repos/{owner}/{repo}/statuses", json: true, created_in: [/id]}
 
   - origin: https://uploads.github.com
     routes:
-      - {match: "POST /repos/{owner}/{repo}/releases/{id}/assets", action: write, resource: "repos/{owner}/{repo}/releases/{id}/assets", query: {name: string, label: string}, body: ["*"], max_body: 2147483648}
+      - {match: "POST /repos/{owner}/{repo}/releases/{id}/assets", action: write, resource: "repos/{owner}/{repo}/releases/{id}/assets", query: {name: string, label: string}, body: ["*"], max_body: 2147483648, created_in: [/url]}
 
   - origin: https://github.com
     git: true

@@ -44,6 +44,7 @@ hosts:
   routes:
   - match: POST /v1/chat/completions
     action: generate
+    version: none
     resource: chat/completions
     json: true
     cost:
@@ -74,6 +75,7 @@ hosts:
         messages.content.type: {image_url: 50000}
   - match: POST /v1/responses
     action: generate
+    version: none
     resource: responses
     json: true
     cost:
@@ -109,6 +111,7 @@ hosts:
         input.id: [role, call_id, encrypted_content]
   - match: POST /v1/embeddings
     action: generate
+    version: none
     resource: embeddings
     json: true
     cost:
@@ -116,14 +119,14 @@ hosts:
       usage: {at: [usage], input: [prompt_tokens]}
       unbilled: *unbilled
       members: [input, dimensions, encoding_format, user]
-  - {match: "POST /v1/moderations", action: generate, resource: moderations, json: true, cost: free}
-  - {match: "POST /v1/responses/compact", action: generate, resource: responses/compact, json: true}
-  - {match: "POST /v1/completions", action: generate, resource: completions, json: true}
-  - {match: "POST /v1/images/generations", action: generate, resource: images/generations, json: true}
-  - {match: "POST /v1/images/edits", action: generate, resource: images/edits, body: [multipart/form-data]}
-  - {match: "POST /v1/audio/speech", action: generate, resource: audio/speech, json: true}
-  - {match: "POST /v1/audio/transcriptions", action: generate, resource: audio/transcriptions, body: [multipart/form-data]}
-  - {match: "POST /v1/audio/translations", action: generate, resource: audio/translations, body: [multipart/form-data]}
+  - {match: "POST /v1/moderations", action: generate, version: none, resource: moderations, json: true, cost: free}
+  - {match: "POST /v1/responses/compact", action: generate, version: none, resource: responses/compact, json: true}
+  - {match: "POST /v1/completions", action: generate, version: none, resource: completions, json: true}
+  - {match: "POST /v1/images/generations", action: generate, version: none, resource: images/generations, json: true}
+  - {match: "POST /v1/images/edits", action: generate, version: none, resource: images/edits, body: [multipart/form-data]}
+  - {match: "POST /v1/audio/speech", action: generate, version: none, resource: audio/speech, json: true}
+  - {match: "POST /v1/audio/transcriptions", action: generate, version: none, resource: audio/transcriptions, body: [multipart/form-data]}
+  - {match: "POST /v1/audio/translations", action: generate, version: none, resource: audio/translations, body: [multipart/form-data]}
   - {match: "GET /v1/realtime", action: generate, resource: realtime, query: {model: string}, websocket: true}
   - {match: "GET /v1/responses", action: generate, resource: responses, websocket: true}
 
@@ -137,5 +140,5 @@ hosts:
   - {match: "GET /v1/files", action: read, resource: files, any_query: true, cost: free}
   - {match: "GET /v1/files/{id}", action: read, resource: "files/{id}", cost: free}
   - {match: "GET /v1/files/{id}/content", action: read, resource: "files/{id}/content", cost: free}
-  - {match: "POST /v1/files", action: write, resource: files, body: [multipart/form-data], max_body: 536870912}
+  - {match: "POST /v1/files", action: write, resource: files, body: [multipart/form-data], max_body: 536870912, created_in: [/id]}
   - {match: "DELETE /v1/files/{id}", action: write, resource: "files/{id}", cost: free}

@@ -35,6 +35,7 @@ hosts:
         action: write
         resource: buckets/{bucket}/{key...}
         version: head
+        version_in: [X-Amz-Version-Id, <ETag>]
         query: {uploads: string, uploadId: string, x-id: string}
         body: ["*"]
       - match: DELETE /{bucket}/{key...}
