@@ -26,6 +26,7 @@ type connection struct {
 	tpm         *tpmFlags // set for commands with TPM flags; nil: the environment names the TPM
 	timeout     time.Duration
 	local       *localReady // the background process, if it is the authority
+	keepLocal   bool        // a running background process is used even if it is out of date
 	noLogin     bool        // writ login does not count
 }
 

@@ -117,7 +117,10 @@ func (a *app) grantNew(cmd *cobra.Command, o *grantNewOptions) error {
 	if err := o.complete(a, cmd); err != nil {
 		return err
 	}
-	return askOrLocal(a, cmd, &o.conn, func(ctx context.Context, c *operator.Client) (*mintAnswer, error) {
+	if _, err := o.conn.orLocal(cmd.Context(), a); err != nil { // the grant may be for a new upstream
+		return err
+	}
+	return ask(a, cmd, &o.conn, func(ctx context.Context, c *operator.Client) (*mintAnswer, error) {
 		// Create the file first: do not issue a grant that cannot be stored.
 		out, err := newSecretFile(o.out)
 		if err != nil {
@@ -139,8 +142,10 @@ func (a *app) grantNew(cmd *cobra.Command, o *grantNewOptions) error {
 	})
 }
 
-// askOrLocal is ask. It starts the background process if no authority is configured.
+// askOrLocal is ask. It starts the background process if no authority is configured, and leaves a
+// running one alone.
 func askOrLocal[T any](a *app, cmd *cobra.Command, conn *connection, call func(context.Context, *operator.Client) (T, error), text func(*printer, T)) error {
+	conn.keepLocal = true
 	if _, err := conn.orLocal(cmd.Context(), a); err != nil {
 		return err
 	}

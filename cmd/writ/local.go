@@ -17,8 +17,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelletier/go-toml/v2"
 	"github.com/spf13/cobra"
 
+	"github.com/writ-dev/writ/authority/atomicfile"
 	"github.com/writ-dev/writ/authority/client"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/internal/host"
@@ -33,6 +35,8 @@ const (
 
 	localPool = "gateway"   // the service name of the background process's gateway
 	localWait = time.Minute // for the background process to start or stop
+
+	credentialsMargin = 24 * time.Hour
 )
 
 // home returns the directory with the user's lasting state. It may not exist yet.
@@ -52,6 +56,7 @@ func (h localHome) dir() string             { return filepath.Join(string(h), "l
 func (h localHome) file(name string) string { return filepath.Join(h.dir(), name) }
 func (h localHome) upstreams() string       { return filepath.Join(string(h), "upstreams") }
 func (h localHome) commandsFile() string    { return filepath.Join(string(h), "credentials.toml") }
+func (h localHome) exportsFile() string     { return h.file("exports.toml") }
 
 // localReady describes a background process. It is the content of ready.json.
 type localReady struct {
@@ -83,7 +88,7 @@ func (c *connection) orLocal(ctx context.Context, a *app) (*localReady, error) {
 		return nil, &failure{Code: "config", Message: envGateway + " is set, but " + client.EnvAddr + " is not",
 			Hint: "set " + client.EnvAddr + " to that gateway's authority, or unset " + envGateway + " to use the gateway of this machine"}
 	}
-	l, err := a.startLocal(ctx)
+	l, err := a.startLocal(ctx, c.keepLocal)
 	c.local = l
 	return l, err
 }
@@ -147,7 +152,7 @@ func (h localHome) running() *localReady {
 func (h localHome) settings() string {
 	sum := sha256.New()
 	fmt.Fprintln(sum, version().String())
-	names := []string{h.commandsFile()}
+	names := []string{h.commandsFile(), h.exportsFile()}
 	entries, _ := os.ReadDir(h.upstreams()) // the process reports files that it cannot read
 	for _, e := range entries {
 		if !strings.HasPrefix(e.Name(), ".") { // an editor's file
@@ -162,6 +167,31 @@ func (h localHome) settings() string {
 	return hex.EncodeToString(sum.Sum(nil))
 }
 
+// copyExports gives the background process its own copy of a file of exports, with absolute paths.
+// So a later command without the file does not end the exports.
+func (h localHome) copyExports(from string) error {
+	if _, err := (&config{Exports: from}).exports(); err != nil || from == "" {
+		return err
+	}
+	var file map[string]map[string]map[string]any
+	err := readTOML(from, &file)
+	for _, settings := range file["export"] {
+		for _, key := range []string{"file", "ca", "cert", "key"} {
+			if path, _ := settings[key].(string); path != "" && err == nil {
+				settings[key], err = filepath.Abs(path)
+			}
+		}
+	}
+	if err != nil {
+		return err
+	}
+	text, err := toml.Marshal(file)
+	if old, _ := os.ReadFile(h.exportsFile()); err != nil || slices.Equal(old, text) {
+		return err
+	}
+	return atomicfile.Replace(h.exportsFile(), text)
+}
+
 // credentialsLast reports whether the background process's credentials are valid for another
 // day. The root token ends after 30 days, and the gateway's during a long suspend.
 func (h localHome) credentialsLast(now time.Time) bool {
@@ -174,7 +204,7 @@ func (h localHome) credentialsLast(now time.Time) bool {
 		if err != nil {
 			return false
 		}
-		if in, err := t.Inspect(); err != nil || in.Identifier.NotAfter.Sub(now) < 24*time.Hour {
+		if in, err := t.Inspect(); err != nil || in.Identifier.NotAfter.Sub(now) < credentialsMargin {
 			return false
 		}
 	}
@@ -182,8 +212,9 @@ func (h localHome) credentialsLast(now time.Time) bool {
 }
 
 // startLocal returns the background process. It starts one if none runs, and replaces one whose
-// settings or credentials are out of date.
-func (a *app) startLocal(ctx context.Context) (*localReady, error) {
+// settings or credentials are out of date. That cuts the open calls of runs. So with keep, it replaces
+// only a process whose credentials have ended.
+func (a *app) startLocal(ctx context.Context, keep bool) (*localReady, error) {
 	if a.getenv(local.EnvURL) != "" {
 		return nil, &failure{Code: "inside_run", Message: "this command does not work inside writ run", Hint: "use a shell outside of the run"}
 	}
@@ -194,7 +225,14 @@ func (a *app) startLocal(ctx context.Context) (*localReady, error) {
 		return nil, err
 	}
 	defer unlock()
-	if l := h.running(); l != nil && l.Settings == h.settings() && h.credentialsLast(a.now()) {
+	l := h.running()
+	if keep && l != nil && h.credentialsLast(a.now().Add(-credentialsMargin)) {
+		return l, nil
+	}
+	if err := h.copyExports(a.getenv(envOf("exports"))); err != nil {
+		return nil, err
+	}
+	if l != nil && l.Settings == h.settings() && h.credentialsLast(a.now()) {
 		return l, nil
 	}
 	if _, err := loadUpstreams(nil, h.upstreams()); err != nil { // a mistake must not end other runs
@@ -277,7 +315,7 @@ own descriptions of upstreams into the directory upstreams there.`,
 		Example: "  writ local start\n  writ local stop",
 		Args:    noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			l, err := a.startLocal(cmd.Context())
+			l, err := a.startLocal(cmd.Context(), false)
 			if err != nil {
 				return err
 			}

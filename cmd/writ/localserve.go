@@ -39,6 +39,9 @@ func (a *app) serveLocal(ctx context.Context, h localHome) (err error) {
 	l := &localReady{Home: string(h), Settings: h.settings(), TokenFile: h.file("root.token"), GatewayCA: h.file("ca.pem")}
 	c := defaultConfig()
 	c.Node, c.DataDir, c.NodeKey = "local", h.file("data"), h.file("node.key")
+	if _, err := os.Stat(h.exportsFile()); !errors.Is(err, fs.ErrNotExist) {
+		c.Exports = h.exportsFile()
+	}
 	log := c.logger(&rotatingLog{path: h.file("log")})
 	setup := gatewaySetup{Logger: log}
 	if setup.Upstreams, err = loadUpstreams(description.ShippedNames(), h.upstreams()); err != nil {

@@ -73,8 +73,11 @@ func TestRunOnOneMachine(t *testing.T) {
 		echo 'commands.printed = {run = ["env", "sh", "-c", "echo the-real-key$PYTHONPATH"], targets = [{origin = "`+upstream.URL+`", header = "Authorization", format = "Bearer {}"}]}' > state/credentials.toml
 		PATH=$PWD/work:$PATH PYTHONPATH=work flock held writ run --with printed sh -c 'WRIT_URL_NOTES=$WRIT_URL_PRINTED sh get a'
 		flock -n held true`, works)
+	// Commands that only look leave the process alone. Each start replaces the root token.
+	sh(`cp state/local/root.token before; touch state/upstreams/*; writ activity; writ watch list; writ grant list; cmp before state/local/root.token`)
 	// A run outlives a new start of the background process, but not writ local stop.
-	sh(`writ run --with notes sh -c 'unset WRIT_RUN; touch state/upstreams/*; writ local start; sh get a
+	sh(`echo 'export.all.file = "events"' > exports.toml
+		WRIT_EXPORTS=exports.toml writ run --with notes sh -c 'unset WRIT_RUN WRIT_EXPORTS; touch state/upstreams/*; writ local start; sh get a
 		writ local stop; writ local start; sh get a'`, works, "stopped", `"code":"revoked"`)
 	sh(`writ activity --refused | tee refused; writ trace $(awk '/resource_denied/ {print $3}' refused)`,
 		"notes", "read", " b ", "refused: resource_denied", "└ grant", "└ token", "1 refused", "revoke")
@@ -85,6 +88,8 @@ func TestRunOnOneMachine(t *testing.T) {
 		until writ watch list | grep probe:; do sleep 0.2; done
 		writ run --with notes ./prober a || true; writ run --with notes sh get a
 		writ watch resume 1 --reason harmless; writ run --with notes ./prober a`, "local-agent:prober", "writ watch resume 1", works, "closed", works)
+	// The export has outlasted the starts without its variable.
+	sh(`test -e state/local/exports.toml; until grep -qs local-agent:prober events; do sleep 0.2; done`)
 	// The same process plays a company's authority and gateway.
 	l := h.running()
 	if l == nil {

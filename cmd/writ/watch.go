@@ -22,7 +22,7 @@ func newWatch(a *app) *cobra.Command {
 
 // watchCommand gives a command a connection to the authority, which may be the background process.
 func (a *app) watchCommand(cmd *cobra.Command, run func(cmd *cobra.Command, c *operator.Client, args []string) error) *cobra.Command {
-	var conn connection
+	conn := connection{keepLocal: true}
 	conn.add(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if _, err := conn.orLocal(cmd.Context(), a); err != nil {
