@@ -127,7 +127,8 @@ func TestSealRefuses(t *testing.T) {
 }
 
 func TestSecrets(t *testing.T) {
-	a := value(value(NewSecret(rand.Reader))(t).Expose())(t)
+	s := value(NewSecret(rand.Reader))(t)
+	a := value(s.Expose())(t)
 	if b := value(value(SecretFromBytes(a))(t).Expose())(t); !bytes.Equal(a, b) || len(a) != KeySize {
 		t.Error("secret changed on its way")
 	}
