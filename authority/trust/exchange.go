@@ -126,7 +126,7 @@ func (x *Exchange) Assertion(ctx context.Context) (*Request, *oidc.Token, error)
 
 // request begins the request for a subject. actor may be nil.
 func (x *Exchange) request(subject, actor *shown) (r *Request, err error) {
-	r = &Request{Kind: Token, Identity: subject.id, Role: x.Form.Get("role"), Evidence: Evidence{Issued: subject.IssuedAt}}
+	r = &Request{Kind: Token, Identity: subject.id, Role: x.Form.Get("role"), Evidence: Evidence{Issued: earliest(subject.IssuedAt)}}
 	if actor != nil {
 		if !actor.id.Workload || actor.Claims["act"] != nil {
 			return nil, badGrant("the actor's or the client's token must be a workload's own")
@@ -134,7 +134,7 @@ func (x *Exchange) request(subject, actor *shown) (r *Request, err error) {
 		if subject.id.Workload && !reflect.DeepEqual(subject.Claims, actor.Claims) { // the policy would see only the actor
 			return nil, badGrant("a workload acts for a person, and not for another workload")
 		}
-		r.Identity.Actor, r.Evidence.ActorIssued = actor.id, actor.IssuedAt
+		r.Identity.Actor, r.Evidence.ActorIssued = actor.id, earliest(actor.IssuedAt)
 	}
 	if r.Holder, err = x.Holder(subject.id.Subject); err != nil {
 		return nil, err
@@ -314,3 +314,6 @@ func (s *shown) heldBy(holder string) bool {
 func (s *shown) grantTTL(now time.Time) time.Duration {
 	return cmp.Or(s.issuer.grantLifetime, min(max(s.Expiry.Sub(now), time.Second), grantTTL))
 }
+
+// earliest returns the earliest time of the node's clock that an issuer's time can stand for.
+func earliest(t time.Time) time.Time { return t.Add(-oidc.Skew) }

@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -22,6 +23,7 @@ import (
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/authoritytest"
 	"github.com/writ-dev/writ/authority/broker/brokertest"
+	"github.com/writ-dev/writ/authority/oidc"
 	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability/revocation"
 	"github.com/writ-dev/writ/caveats/pop"
@@ -245,7 +247,21 @@ func TestWorkloads(t *testing.T) {
 	must(w.root.Revoke(t.Context(), revocation.Revocation{Kind: revocation.Subject, Subject: podSubject, Reason: "stolen"}))
 	w.revoked(true, token, derived, short.Token)
 	w.refused(w.swap(pod), "revoked")
-	w.ok(w.swap(w.pod("ci", claims{"iat": in(2 * time.Second)})))
+}
+
+func TestRevocationAllowsForTheIssuersClock(t *testing.T) {
+	var ahead atomic.Int64
+	w := newWorld(t, brokertest.Start(t, "", authoritytest.Options{Authority: func(c *authority.Config) {
+		c.Clock = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
+	}}))
+	pod, person := w.pod("ci", claims{"iat": in(oidc.Skew - time.Second)}), w.person("", nil)
+	w.ok(w.swap(pod))
+	w.ok(w.swap(person, "actor_token", pod))
+	must(w.root.Revoke(t.Context(), revocation.Revocation{Kind: revocation.Subject, Subject: podSubject, Reason: "stolen"}))
+	w.refused(w.swap(pod), "revoked")
+	w.refused(w.swap(person, "actor_token", pod), "revoked")
+	ahead.Store(int64(3 * time.Second))
+	w.ok(w.swap(w.pod("ci", claims{"iat": in(oidc.Skew + 2*time.Second)})))
 }
 
 func TestRefusedTokens(t *testing.T) {

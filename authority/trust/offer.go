@@ -72,7 +72,7 @@ type Request struct {
 // Evidence describes the tokens of other issuers behind a Request. It is zero if the request
 // names a Session.
 type Evidence struct {
-	Issued      time.Time // of the subject's token: a later revocation of the subject refuses it
+	Issued      time.Time // of the subject's token, at the earliest: a later revocation of the subject refuses it
 	ActorIssued time.Time // the same, for Identity.Actor
 	Once        string    // not empty: the id of a token that is accepted once
 	OnceUntil   time.Time // no verifier accepts that token afterwards
