@@ -49,6 +49,11 @@ func (a *Authority) TrustInfo() *api.TrustInfo {
 // PushTrust replaces the trust file. It revokes everything that came from a removed issuer, and
 // the credentials of operators who lose their role.
 func (a *Authority) PushTrust(ctx context.Context, c Call, req *api.TrustRequest) (*api.TrustChange, error) {
+	if strings.TrimSpace(req.Text) == "" {
+		return nil, &api.Error{
+			Code: api.CodeInvalid, Detail: "the trust file is empty, and would sign everybody out", Hint: "to trust nobody, push a file with only a comment",
+		}
+	}
 	f, err := trust.Parse([]byte(req.Text))
 	if err != nil {
 		return nil, err

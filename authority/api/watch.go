@@ -35,7 +35,7 @@ type WatchSettings struct {
 	// SkipTrial lets detectors act during the first 7 days of an audience's reports.
 	SkipTrial bool `json:"skip_trial,omitempty" toml:"skip_trial" cbor:"2,keyasint,omitempty"`
 	// Rules follow DefaultWatchRules. A later rule overrides an earlier one.
-	Rules []WatchRule `json:"rules,omitempty" toml:"rule,omitempty" cbor:"3,keyasint,omitempty"`
+	Rules []WatchRule `json:"rules,omitzero" toml:"rule,omitempty" cbor:"3,keyasint,omitempty"`
 }
 
 // WatchRule sets the action or the threshold of detectors. An empty selector matches everything.

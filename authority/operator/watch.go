@@ -31,6 +31,7 @@ func (c *Client) Detectors(ctx context.Context) (*api.WatchSettings, error) {
 
 // SetDetectors replaces the detectors' settings.
 func (c *Client) SetDetectors(ctx context.Context, s api.WatchSettings) error {
+	s.Rules = append([]api.WatchRule{}, s.Rules...) // the authority refuses an empty object
 	_, err := client.Do[struct{}](ctx, c.Client, change("/v1/detectors", s))
 	return err
 }

@@ -140,7 +140,7 @@ func TestEveryEndpointIsNarrowed(t *testing.T) {
 		"listFindings":      {},
 		"resume":            {"", `{"finding":1,"reason":"x"}`},
 		"getDetectors":      {},
-		"setDetectors":      {"", `{}`},
+		"setDetectors":      {"", `{"rules":[]}`},
 		"tryDetectors":      {"", `{}`},
 		"reportUses":        {"/v1/uses?audience=corp", "\xa1\x01\x01"},
 		"listUses":          {},

@@ -58,6 +58,9 @@ func getDetectors(x *exchange) (*api.WatchSettings, error) {
 }
 
 func setDetectors(x *exchange, s *api.WatchSettings) (*struct{}, error) {
+	if api.Decode(x.body, new(struct{})) == nil { // it has no member
+		return nil, &api.Error{Code: api.CodeInvalid, Detail: "the settings are empty", Hint: `to return to the defaults, send {"rules": []}`}
+	}
 	return nil, x.s.a.Watch().Set(x.ctx(), x.call, s)
 }
 

@@ -287,7 +287,7 @@ func TestRemovedIssuer(t *testing.T) {
 	r := newRig(t, brokertest.Start(t, roles))
 	session, g := must(r.login(alice, trust.Request{Kind: trust.Session})), must(r.login(alice, trust.Request{})).Token
 	token := must(r.exchange(g, "files", "")).Token
-	must(r.root.PushTrust(t.Context(), ""))
+	must(r.root.PushTrust(t.Context(), "# nobody"))
 	r.want(errOf(r.root.PushTrust(t.Context(), "[issuer.corp]\nurl = 'http://127.0.0.1:1'\nclient_id = 'writ'")), api.CodeConflict)
 	r.Push(roles)
 	r.revoked(true, g, token)
@@ -300,4 +300,15 @@ func TestEachSubjectHasItsOwnShare(t *testing.T) {
 	if account("corp:alice") == account("corp:olga") || account("corp:olga") != account("corp:olga:x") || account("ops:a") != account("ops:b") {
 		t.Error("lanes are shared out by person, with the credentials that the person issues")
 	}
+}
+
+func TestEmptyBodyReplacesNoSettings(t *testing.T) {
+	r := newRig(t, brokertest.Start(t, roles))
+	for _, path := range strings.Fields("trust policy detectors agents attest/policies attest/roots/a keys/recovery secrets uses/forget") {
+		if _, err := client.Do[any](t.Context(), r.root.Client, client.Call{Method: "POST", Path: "/v1/" + path, Body: struct{}{}}); !errors.Is(err, api.CodeInvalid) {
+			t.Errorf("%s: %v", path, err)
+		}
+	}
+	r.want(errOf(r.root.PushTrust(t.Context(), " \n")), api.CodeInvalid)
+	must(0, r.root.SetDetectors(t.Context(), api.WatchSettings{}))
 }

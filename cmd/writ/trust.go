@@ -71,9 +71,6 @@ func readTrust(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if strings.TrimSpace(string(text)) == "" {
-		return "", &failure{Code: "invalid", Message: "the file is empty, and would sign everybody out", Hint: "to trust nobody, push a file with only a comment"}
-	}
 	_, err = trust.Parse(text)
 	return string(text), err
 }
