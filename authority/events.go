@@ -30,13 +30,15 @@ func (e *Events) start(ctx context.Context, a *Authority) {
 	e.In = signals.New(signals.Config{
 		Trust: a.Trust, Knows: a.machine.KnowsSignal, Alert: a.watch.Alert, Leads: a.Leads, Now: a.Now, Log: a.cfg.Logger,
 		Apply: func(ctx context.Context, b *state.Signal) (*state.SignalResult, error) {
-			value, err := a.proposer.Propose(ctx, &propose.Change{Lane: propose.LaneRevoke, Header: header(state.KindSignal, system()), Body: b})
+			value, err := a.proposer.Propose(ctx, &propose.Change{Lane: propose.LaneRevoke, Cutoff: true, Header: header(state.KindSignal, system()), Body: b})
 			if err != nil {
 				return nil, err
 			}
-			r := value.(*state.SignalResult)
-			_, err = a.reachRest(ctx, &state.RevokeResult{More: r.More})
-			return r, err
+			return value.(*state.SignalResult), nil
+		},
+		Finish: func(ctx context.Context) error {
+			_, err := a.reachRest(ctx, &state.RevokeResult{More: a.machine.Reaching()})
+			return err
 		},
 	})
 	if len(a.cfg.Exports) > 0 {

@@ -11,10 +11,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/writ-dev/writ/authority"
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/broker/brokertest"
 	"github.com/writ-dev/writ/authority/oidc"
 	"github.com/writ-dev/writ/authority/oidc/oidctest"
+	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/authority/trust"
 	"github.com/writ-dev/writ/capability"
 )
@@ -96,6 +98,22 @@ func TestSignalEndsTokens(t *testing.T) {
 		alive := signIn(name, then)
 		if push(sign(object{"sub_id": subject}), "202"); alive() != (name == "mallory") {
 			t.Errorf("%s: alive is %v", name, alive())
+		}
+	}
+
+	// An operator issues tokens in people's names. The provider's clock is behind.
+	signIn("frank", then)
+	signIn("grace", then)
+	for name, subject := range map[string]object{
+		"erin":  {"format": "iss_sub", "iss": env.Provider.URL, "sub": "o-erin"}, // has never signed in
+		"frank": {"format": "email", "email": "frank@corp"}, "grace": {"format": "opaque", "id": "s-grace"},
+	} {
+		token := must(a.Issue(t.Context(), authority.Call{Caller: authority.Caller{Name: state.SystemActor}},
+			&api.IssueRequest{Audience: "files", Subject: "corp:o-" + name, Owner: "o", Purpose: "test", Caveats: []string{"action read"}}))
+		then = token.ID.Time().Add(-oidc.Skew).Unix()
+		push(sign(object{"sub_id": subject}), "202")
+		if _, err := a.Identity(token.ID); errors.Is(err, capability.CodeRevoked) == (name == "grace") {
+			t.Errorf("the token of %s: %v", name, err)
 		}
 	}
 	if all := a.Watch().Findings(api.FindingQuery{}).Findings; len(all) != 1 || !strings.Contains(all[0].Evidence.Summary, "mallory@corp") {

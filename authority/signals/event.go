@@ -61,6 +61,14 @@ func read(i *trust.Issuer, t *oidc.Token) (*state.Signal, error) {
 			b.Aliases = state.Aliases(i.Name, s.names...)
 		}
 	}
+	for _, name := range s.names {
+		if sub, ok := strings.CutPrefix(name, trust.BySub("")); ok {
+			b.Subjects = append(b.Subjects, i.Name+":"+sub)
+		}
+		if len(b.Subjects) > 0 || strings.HasPrefix(name, trust.ByEmail("")) {
+			b.IssuedUntil = (b.Until+1)*1000 + oidc.Skew.Milliseconds() // the issuer's clock may be behind
+		}
+	}
 	b.Detail = fmt.Sprintf("%.200s", fmt.Sprintf("event %+.64q about %+q", t.ID, s.names))
 	return b, nil
 }

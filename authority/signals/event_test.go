@@ -108,7 +108,7 @@ func TestSilence(t *testing.T) {
 }
 
 // The transmitter must repeat an event that is over the rate, or ahead of the node's clock, or that
-// was not committed.
+// was not committed, or that has tokens left to revoke.
 func TestIssuersRate(t *testing.T) {
 	p, i, known, errCommit := oidctest.New(t), *corp, false, errors.New("no quorum")
 	i.Signals = &trust.Signals{Audience: "writ", Transmitter: oidc.Issuer{URL: p.URL}}
@@ -128,7 +128,9 @@ func TestIssuersRate(t *testing.T) {
 	expect(503, errCommit)
 	rc.streams["corp"].changes.SetBurst(0)
 	expect(503, errRate)
-	known = true
+	known, rc.cfg.Finish = true, func(context.Context) error { return errCommit }
+	expect(503, errCommit)
+	rc.cfg.Finish = func(context.Context) error { return nil }
 	expect(202, nil)
 	rc.jwt = oidc.NewVerifier(func() time.Time { return time.Now().Add(-time.Hour) })
 	expect(503, oidc.ErrEarly)

@@ -36,12 +36,14 @@ const (
 type Config struct {
 	Trust func() *trust.File
 	Knows func(*state.Signal) (bool, error)
-	// Apply commits a signal, and returns when all its tokens are revoked.
+	// Apply commits a signal.
 	Apply func(context.Context, *state.Signal) (*state.SignalResult, error)
-	Alert func(ctx context.Context, name, subject, summary string) error
-	Leads func() bool
-	Now   func() time.Time
-	Log   *slog.Logger
+	// Finish returns when all tokens of the committed signals are revoked.
+	Finish func(context.Context) error
+	Alert  func(ctx context.Context, name, subject, summary string) error
+	Leads  func() bool
+	Now    func() time.Time
+	Log    *slog.Logger
 }
 
 // Receiver takes events at the leader. It is safe for concurrent use.
@@ -123,19 +125,29 @@ func (rc *Receiver) receive(r *http.Request) error {
 	if b == nil {
 		return nil
 	}
-	if len(b.Aliases) > 0 {
-		if known, err := rc.cfg.Knows(b); known || err != nil {
-			return err // a replay takes nothing from the issuer's rate
-		}
-		if !s.changes.Allow() {
-			return errRate
-		}
-		if result, err := rc.cfg.Apply(r.Context(), b); err != nil || !result.Unmatched {
-			return err
-		}
+	result, err := rc.apply(r.Context(), s, b)
+	if err != nil {
+		return err
 	}
-	rc.alert(r.Context(), s.unmatched, "signal-unmatched", i.Name, b.Event+" matches nobody: "+b.Detail)
-	return nil
+	if result.Unmatched {
+		rc.alert(r.Context(), s.unmatched, "signal-unmatched", i.Name, b.Event+" matches nobody: "+b.Detail)
+		return nil
+	}
+	return rc.cfg.Finish(r.Context()) // also for a repeated event: its first delivery may not have finished
+}
+
+// apply commits a signal, unless it would change nothing.
+func (rc *Receiver) apply(ctx context.Context, s stream, b *state.Signal) (*state.SignalResult, error) {
+	if len(b.Aliases) == 0 {
+		return &state.SignalResult{Unmatched: true}, nil
+	}
+	if known, err := rc.cfg.Knows(b); known || err != nil {
+		return new(state.SignalResult), err // a replay takes nothing from the issuer's rate
+	}
+	if !s.changes.Allow() {
+		return nil, errRate
+	}
+	return rc.cfg.Apply(ctx, b)
 }
 
 func (rc *Receiver) verify(r *http.Request, s *trust.Signals) (*oidc.Token, error) {

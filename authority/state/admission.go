@@ -39,7 +39,7 @@ type Admission struct {
 // Shown is an exchanged token of another issuer: first the subject's, then the actor's.
 type Shown struct {
 	Subject string `cbor:"1,keyasint"`
-	Issued  int64  `cbor:"2,keyasint"` // Unix ms
+	Issued  int64  `cbor:"2,keyasint"` // at the earliest, in Unix ms of the node's clock
 }
 
 // SetAdmission makes the record the first of a person's or a workload's chain.
@@ -203,7 +203,7 @@ func (e *tokenEntry) involves(subject name16) bool {
 // distrusted reports whether a token has lost its actor, a tie, its sign-in or an agent, and is not revoked yet.
 func (a *applier) distrusted(e *tokenEntry) bool {
 	if _, dead := a.revoked.tokens[e.id]; dead || !e.admitted {
-		return false
+		return !dead && a.issueSignalled(e)
 	}
 	r := a.record(e.id)
 	ad := r.AsAdmission()

@@ -42,6 +42,7 @@ type tokenEntry struct {
 	exchanged                 uint32 // tokens and run grants below a grant: see countExchange
 	actor                     uint32 // actorHash of the workload that brought the subject's token; 0: none
 	further                   uint32 // its list in tokenIndex.further; 0: none
+	named                     uint32 // actorHash of TokenRecord.namedPerson; 0: none
 	budgets                   uint16
 	admitted                  bool // see TokenRecord.Admitted
 	everybody                 bool // a session or an approver's credential, which any person can get
@@ -58,7 +59,8 @@ type tokenIndex struct {
 	parents  map[uint32]struct{} // slots of tokens with children
 	further  furtherTraits
 
-	admitted map[name16]int // number of tokens, by person or workload
+	admitted map[name16]int    // number of tokens, by person or workload
+	named    map[uint32]uint32 // number of tokens, by tokenEntry.named
 	issuers  []issuer
 	issuerOf map[name16]uint32 // positions in issuers, for issuers with tokens
 }
@@ -106,7 +108,7 @@ func (t *tokenIndex) ended(i uint32) {
 
 func newTokenIndex() tokenIndex {
 	return tokenIndex{
-		slots: make([]tokenEntry, 1), byID: make(map[capability.TokenID]uint32), admitted: make(map[name16]int),
+		slots: make([]tokenEntry, 1), byID: make(map[capability.TokenID]uint32), admitted: make(map[name16]int), named: make(map[uint32]uint32),
 		requests: make(map[name16]uint32), parents: make(map[uint32]struct{}), issuerOf: make(map[name16]uint32),
 	}
 }
@@ -148,6 +150,10 @@ func (t *tokenIndex) add(r *TokenRecord) {
 	}
 	if e.admitted {
 		t.admitted[e.subject]++
+	}
+	if person, ok := r.namedPerson(); ok {
+		e.named = actorHash(person)
+		t.named[e.named]++
 	}
 	var slot uint32
 	if n := len(t.free); n > 0 {
@@ -211,6 +217,11 @@ func (t *tokenIndex) remove(id capability.TokenID) {
 	if e.admitted {
 		if t.admitted[e.subject]--; t.admitted[e.subject] == 0 {
 			delete(t.admitted, e.subject)
+		}
+	}
+	if e.named != 0 {
+		if t.named[e.named]--; t.named[e.named] == 0 {
+			delete(t.named, e.named)
 		}
 	}
 	delete(t.byID, id)

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
+	"strings"
 
 	bolt "go.etcd.io/bbolt"
 
@@ -36,7 +37,7 @@ func Aliases(issuer string, names ...string) (all []Alias) {
 }
 
 // Signal applies a verified security event. It revokes the admissions from sign-ins up to a time,
-// or a device. Result: *SignalResult.
+// with the tokens that operators issued in the person's name, or a device. Result: *SignalResult.
 type Signal struct {
 	Issuer  string  `cbor:"1,keyasint"`
 	Aliases []Alias `cbor:"2,keyasint"`
@@ -45,15 +46,17 @@ type Signal struct {
 	// For the audit record:
 	Event  string `cbor:"5,keyasint"`
 	Detail string `cbor:"6,keyasint"`
+	// For an event about a person, and not only about a session:
+	Subjects    []string `cbor:"7,keyasint,omitempty"` // the sign-ins under the aliases name more
+	IssuedUntil int64    `cbor:"8,keyasint,omitempty"` // the event's time at the latest, in Unix ms of the node's clock
 }
 
-// SignalResult is the result of a Signal.
+// SignalResult is the result of a Signal. Reach commands may have to revoke more tokens.
 type SignalResult struct {
 	Unmatched bool // the event is new, and the registry has nothing under its aliases
-	More      bool // Reach commands have to revoke more tokens
 }
 
-// signalled is the cut-off of an alias.
+// signalled is the cut-off of an alias. Under the hash of a subject, it is a stamp: see issuedTo.
 type signalled struct {
 	Until  int64  `cbor:"1,keyasint"`
 	Number uint64 `cbor:"2,keyasint,omitempty"` // among the issuer's cut-offs
@@ -84,12 +87,12 @@ func (m *Machine) KnowsSignal(b *Signal) (known bool, err error) {
 
 func (a *applier) signal(h *Header, b *Signal) (*SignalResult, error) {
 	reason := fmt.Sprintf("the issuer %s sent %s", b.Issuer, b.Event)
-	if h.Actor.Name != SystemActor || len(b.Aliases) > MaxAliases || !validText(reason) || !validText(b.Detail) {
+	if h.Actor.Name != SystemActor || max(len(b.Aliases), len(b.Subjects)) > MaxAliases || !validText(reason) || !validText(b.Detail) {
 		return nil, refuse(api.CodeInvalid, "the signal is malformed, or does not come from a node")
 	}
 	news := b.news(a.w.tx)
 	if len(news) == 0 {
-		return &SignalResult{More: a.reaching()}, nil
+		return new(SignalResult), nil
 	}
 	record := auditRecord{Action: "signal", Kind: b.Event, Device: b.Device, Reason: reason, Detail: b.Detail}
 	if b.Device != "" {
@@ -99,6 +102,10 @@ func (a *applier) signal(h *Header, b *Signal) (*SignalResult, error) {
 		}
 	}
 	var ended []capability.TokenID
+	var people []name16
+	for _, subject := range b.Subjects {
+		people = append(people, nameHash(subject))
+	}
 	for _, alias := range news {
 		cut := signalled{Until: b.Until}
 		if b.Device == "" { // a device keeps its cut-off: a replay must not revoke it after its repair
@@ -110,14 +117,72 @@ func (a *applier) signal(h *Header, b *Signal) (*SignalResult, error) {
 			if record.Subject == "" {
 				record.Subject = a.record(id).Subject
 			}
+			if person := a.tokens.find(id).subject; !slices.Contains(people, person) {
+				people = append(people, person)
+			}
 			if int64(binary.BigEndian.Uint64(v)) <= b.Until {
 				ended = append(ended, id)
 			}
 		})
 	}
+	if ended = append(ended, a.issuedTo(h, b, people)...); record.Subject == "" && len(ended) > 0 {
+		record.Subject = a.record(ended[0]).Subject
+	}
 	record.Reached = a.endAdmissions(h, ended, reason)
 	a.audit(h, record)
-	return &SignalResult{Unmatched: record.Subject+b.Device == "", More: a.reaching()}, nil
+	return &SignalResult{Unmatched: record.Subject+b.Device == ""}, nil
+}
+
+// namedPerson returns the hash of ISSUER:SUB, if an operator issued the token in that name or in
+// a name below it. Exchanged and derived tokens do not count: they end with their parents.
+func (r *TokenRecord) namedPerson() (person name16, ok bool) {
+	issuer, rest, ok := strings.Cut(r.Subject, ":")
+	if !ok || r.Issuer != "" || r.Admitted() != (capability.TokenID{}) {
+		return person, false
+	}
+	sub, _, _ := strings.Cut(rest, ":")
+	return nameHash(r.Subject[:len(issuer)+1+len(sub)]), true
+}
+
+// issuedTo sets a cut-off for the tokens that operators issued in the names of people. It returns
+// those tokens, but at most one more than a command revokes.
+func (a *applier) issuedTo(h *Header, b *Signal, people []name16) (ended []capability.TokenID) {
+	until, named := h.Stamp-max(h.now()-b.IssuedUntil, 0), make(map[uint32]bool)
+	for _, person := range people {
+		if b.IssuedUntil != 0 && a.tokens.named[actorHash(person)] > 0 {
+			cut := signalled{Until: max(until, signalledIn(a.w.tx, Alias(person)).Until), Number: a.takeSlot(b.Issuer, Alias(person))}
+			a.w.put(bucketBroker, signalledKey(person[:]), encoded(&cut))
+			named[actorHash(person)] = true
+		}
+	}
+	if len(named) == 0 {
+		return nil
+	}
+	var ids []capability.TokenID
+	for i := range a.tokens.slots {
+		if e := &a.tokens.slots[i]; e.named != 0 && named[e.named] && capability.TokenID(e.id).Millis() <= until {
+			ids = append(ids, e.id)
+		}
+	}
+	for _, id := range sortedIDs(ids) {
+		if len(ended) <= a.step.reach && a.distrusted(a.tokens.find(id)) {
+			ended = append(ended, id)
+		}
+	}
+	if len(ended) > a.step.reach {
+		a.reachAll(h)
+	}
+	return ended
+}
+
+// issueSignalled reports whether a cut-off of issuedTo covers a token.
+func (a *applier) issueSignalled(e *tokenEntry) bool {
+	if e.named == 0 {
+		return false
+	}
+	r := a.record(e.id)
+	person, _ := r.namedPerson()
+	return r.ID.Millis() <= signalledIn(a.w.tx, Alias(person)).Until
 }
 
 // endAdmissions revokes tokens with all below them. If they are many, Reach commands do the rest.

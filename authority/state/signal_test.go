@@ -58,6 +58,33 @@ func TestSignalEndsEarlierSignIns(t *testing.T) {
 	}
 }
 
+func TestSignalEndsTokensInThePersonsName(t *testing.T) {
+	for _, reach := range []int{2, maxReach} {
+		r, b, ends := trusting(t), signalAbout("alice", 100), make(map[capability.TokenID]bool)
+		r.m.step.reach = reach
+		for subject, want := range map[string]bool{"corp:alice": true, "corp:alice:bot": true, "corp:alice2": false, "other:alice": false, "alice": false} {
+			for i := range 2 {
+				id := r.issue(fmt.Sprint(subject, i), "files", subject)
+				ends[id], ends[r.derive(fmt.Sprint("child", subject, i), id, "tail")] = want, want
+			}
+		}
+		b.Subjects, b.IssuedUntil = []string{"corp:alice"}, r.stamp
+		ends[r.issue("after the event", "files", "corp:alice")] = false
+		for r.must(KindSignal, b); r.m.Reaching(); {
+			r.must(KindReach, &Reach{})
+		}
+		for id, want := range ends {
+			if r.m.IsRevoked(id, nil) != want {
+				t.Errorf("steps of %d: %s: want revoked %v", reach, must(r.m.Token(id)).Subject, want)
+			}
+		}
+		r.stamp += MaxAdminTTL.Milliseconds()
+		if r.must(KindExpire, &Expire{T: r.stamp}); len(r.m.mem.tokens.named) != 0 {
+			t.Error("the counts outlive their tokens")
+		}
+	}
+}
+
 func TestReplayLeavesARepairedDevice(t *testing.T) {
 	r, device, b := formed(t), capability.DeviceID{1}, signalAbout("laptop", 100)
 	b.Device = device.String()
