@@ -170,6 +170,9 @@ func (a *Authority) register(ctx context.Context, l propose.Lane, c Call, m *min
 	err = askAgain(func() error {
 		narrowed, _, err := a.judge(ctx, c, m)
 		if err == nil {
+			err = narrowed.checkScope()
+		}
+		if err == nil {
 			t, err = a.registerJudged(ctx, l, c, narrowed)
 		}
 		return err

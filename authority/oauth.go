@@ -154,3 +154,23 @@ func (a *Authority) EndGrant(ctx context.Context, grant capability.TokenID, reas
 	}
 	return err
 }
+
+// ErrScope is the cause of a refusal to issue a token that would allow no action. Its text is
+// the error code of RFC 6749 section 5.2.
+var ErrScope = errors.New("invalid_scope")
+
+// checkScope refuses such a token in the flows of the token endpoint. It runs before the change is
+// proposed, so the refusal spends no refresh token and no assertion.
+func (m *minting) checkScope() error {
+	if !slices.Contains([]string{policy.FlowRefresh, policy.FlowTokenExchange, policy.FlowJWTBearer, policy.FlowDerive}, m.input.Origin.Flow) {
+		return nil
+	}
+	var audiences []string
+	if g := m.record.AsGrant(); g != nil {
+		audiences = g.Audiences
+	}
+	if len(policy.Actions(slices.Concat(words(m.caveats), m.input.Request.Conditions), audiences)) == 0 {
+		return &api.Error{Code: api.CodeInvalid, Detail: "none of the requested actions is allowed", Err: ErrScope}
+	}
+	return nil
+}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/writ-dev/writ/authority"
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/broker/oauth"
 	"github.com/writ-dev/writ/capability"
@@ -150,6 +151,8 @@ func oauthError(r *api.Error) string {
 	switch {
 	case errors.Is(r, errGrantType):
 		return errGrantType.Error()
+	case errors.Is(r, authority.ErrScope):
+		return "invalid_scope"
 	case r.Status == http.StatusUnauthorized:
 		return "invalid_client"
 	case r.Status == http.StatusForbidden:

@@ -19,6 +19,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/writ-dev/writ/authority"
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/broker"
 	"github.com/writ-dev/writ/capability"
@@ -144,6 +145,8 @@ func failureOf(err error, denied errorCode) *failure {
 	f := &failure{Error: denied, Description: cmp.Or(e.Detail, string(e.Code)), Code: e.Code, status: http.StatusBadRequest}
 	switch status := broker.Status(e); {
 	case errors.As(e.Err, &f.Error):
+	case errors.Is(e, authority.ErrScope):
+		f.Error = "invalid_scope"
 	case status == http.StatusInternalServerError:
 		f.Error, f.status = "server_error", status
 	case e.Code == api.CodePaused: // the client must keep its refresh token

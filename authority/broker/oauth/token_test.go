@@ -29,6 +29,9 @@ func TestCodeGivesACapability(t *testing.T) {
 	}
 	f.post("/oauth/introspect", "token="+o.AccessToken, nil).is("invalid_client", "")
 	o = f.refresh(o, "scope", "read delete").is("", `"scope":"read"`)
+	for range 3 { // a refusal does not spend the refresh token
+		f.refresh(o, "scope", "delete").is("invalid_scope", "")
+	}
 	f.refresh(o).is("", `"scope":"read write"`)
 }
 
