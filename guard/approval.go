@@ -62,6 +62,11 @@ func (e *endpoint) judge(c *call, r *http.Request, cred verify.Credential) error
 
 // forApprovers returns the parts of the call that its meaning covers.
 func (c *call) forApprovers(r *http.Request) *approval.Call {
+	if c.routed != nil && c.routed.Upstream != nil {
+		h := c.routed.Upstream.Forwarded(r.Header)
+		withoutCredential(h)
+		return &approval.Call{Operations: c.operations(), Headers: approval.AllHeaders(h)}
+	}
 	return &approval.Call{Operations: c.operations(), Headers: approval.Headers(r.Header)}
 }
 

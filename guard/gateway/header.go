@@ -5,7 +5,6 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/writ-dev/writ/guard/gateway/description"
 	"github.com/writ-dev/writ/guard/gateway/internal/mask"
 )
 
@@ -13,9 +12,9 @@ var identity, noValue = []string{"identity"}, []string{""}
 
 var charset = regexp.MustCompile(`(?i);\s*charset[^;,]*`)
 
-// requestHeader returns the headers of a caller that the upstream may see. The guard has
-// removed the token, the proof, and the headers that override method or target.
-func requestHeader(in http.Header, route *description.Route) http.Header {
+// Forwarded returns the headers of a caller that the upstream may see. The guard
+// removes the token, the proof, and the headers that override method or target.
+func (c *call) Forwarded(in http.Header) http.Header {
 	out, connection := make(http.Header, len(in)+2), in["Connection"]
 	for name, values := range in {
 		switch name {
@@ -33,7 +32,7 @@ func requestHeader(in http.Header, route *description.Route) http.Header {
 				out[name] = append(out[name], v)
 			}
 		case "Range", "If-Range":
-			if route.Range {
+			if c.route.Range {
 				out[name] = values
 			}
 		default:

@@ -98,7 +98,7 @@ func (c *call) outgoing(ctx context.Context, r *http.Request) *http.Request {
 	to := &url.URL{Scheme: c.host.Scheme, Host: c.host.Name}
 	to.RawPath, to.RawQuery, _ = strings.Cut(c.target, "?")
 	to.Path, _ = url.PathUnescape(to.RawPath) // Map has checked the escapes
-	out := http.Request{Method: r.Method, URL: to, Host: to.Host, Header: requestHeader(r.Header, c.route), ContentLength: r.ContentLength}
+	out := http.Request{Method: r.Method, URL: to, Host: to.Host, Header: c.Forwarded(r.Header), ContentLength: r.ContentLength}
 	if r.ContentLength != 0 {
 		out.Body = &upload{body: r.Body, pace: &c.pace}
 	}

@@ -162,7 +162,7 @@ var noMask = mask.New()
 // With a nil next, the gateway forwards the call. Only then can it count units.
 func (u *upstream) judge(w http.ResponseWriter, r *http.Request, host, target string, next func(http.ResponseWriter, *http.Request, *call)) *call {
 	c := &call{upstream: u, host: u.Host(host), target: target, next: next, authorization: r.Header.Get("Authorization"), mask: noMask}
-	c.Next, c.BodyUnseen = c, u.ForwardAuth
+	c.Next, c.Upstream, c.BodyUnseen = c, c, u.ForwardAuth
 	if c.Problem = c.find(r); c.Problem != nil {
 		if c.route == nil {
 			c.Problem = unrouted(*c.Problem, r.Method, host, target)

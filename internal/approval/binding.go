@@ -45,7 +45,7 @@ type Call struct {
 	Service    string      `json:"service,omitempty"`
 	Request    string      `json:"request"` // method, host and target
 	Operations []Operation `json:"operations"`
-	Headers    []Argument  `json:"headers,omitempty"` // those that are known to change the effect of a call
+	Headers    []Argument  `json:"headers,omitempty"` // see Headers and AllHeaders
 	Omitted    int         `json:"omitted,omitempty"` // number of further operations
 	Version    string      `json:"version,omitempty"` // of the target, as a value in a condition
 	Body       string      `json:"body,omitempty"`    // empty if it is not text

@@ -33,22 +33,48 @@ func unordered(title string, all []Argument) string {
 
 // Headers returns the header fields that are known to change the effect of a call. An unknown
 // field may come from a proxy: it may be a secret, or differ in each attempt.
-func Headers(h http.Header) (all []Argument) {
-	for _, name := range slices.Sorted(maps.Keys(h)) {
-		if !changesEffect(name) {
-			continue
-		}
-		for _, value := range h[name] {
-			if strings.HasSuffix(name, "-Customer-Key") {
-				value = "(secret)" // S3 demands the key's digest in another field
-			}
-			all = append(all, Argument{name, value})
-		}
-	}
-	// The gateway removes the fields that Connection names. It folds case by Unicode's rules.
+func Headers(h http.Header) []Argument {
+	all := fields(h, changesEffect)
+	// A proxy removes the fields that Connection names. It may fold case by Unicode's rules.
 	for option := range strings.SplitSeq(strings.Join(h["Connection"], ","), ",") {
 		if name := http.CanonicalHeaderKey(strings.ToLower(strings.ToUpper(strings.TrimSpace(option)))); changesEffect(name) {
 			all = append(all, Argument{"Connection", "removes " + name})
+		}
+	}
+	return all
+}
+
+// AllHeaders returns all header fields but the harmless ones. It is for the gateway, which does not
+// know the fields that its upstream reads.
+func AllHeaders(h http.Header) []Argument {
+	return fields(h, func(name string) bool { return !slices.Contains(harmless, name) })
+}
+
+// harmless lists the fields that only frame, date or trace a call. Most differ in each attempt.
+var harmless = []string{
+	"Accept-Encoding", "Content-Length", "Date", "User-Agent", "Sec-Websocket-Key",
+	"Traceparent", "Tracestate", "B3", "X-B3-Traceid", "X-B3-Spanid", "X-B3-Parentspanid", "X-B3-Sampled", "Sentry-Trace",
+	"X-Request-Id", "X-Request-Start", "X-Amzn-Trace-Id", "X-Amz-Cf-Id", "X-Cloud-Trace-Context", "X-Azure-Ref", "Cf-Ray",
+	"X-Amz-Date", "Amz-Sdk-Invocation-Id", "Amz-Sdk-Request", "X-Stainless-Retry-Count",
+}
+
+// secretWords mark the name of a field that may hold a secret. Agent and approvers see its digest.
+var secretWords = []string{"Auth", "Authorization", "Apikey", "Assertion", "Credential", "Jwt", "Oidc", "Password", "Secret", "Session", "Token"}
+
+func isSecret(name string) bool {
+	return strings.HasSuffix(name, "-Key") || slices.ContainsFunc(strings.Split(name, "-"), func(word string) bool { return slices.Contains(secretWords, word) })
+}
+
+func fields(h http.Header, bound func(name string) bool) (all []Argument) {
+	for _, name := range slices.Sorted(maps.Keys(h)) {
+		if !bound(name) {
+			continue
+		}
+		for _, value := range h[name] {
+			if isSecret(name) {
+				value = fmt.Sprintf("(hidden, digest %x)", sha256.Sum256([]byte("writ/v1/header "+value)))
+			}
+			all = append(all, Argument{name, value})
 		}
 	}
 	return all

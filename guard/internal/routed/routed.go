@@ -30,6 +30,9 @@ type Call struct {
 	BodyUnseen bool
 	// Outcome, if set, can add to the use report of an allowed call.
 	Outcome Outcome
+	// Upstream, if set, returns a new header with the fields that go on to the upstream. An approval
+	// binds them.
+	Upstream interface{ Forwarded(http.Header) http.Header }
 	// Next serves the call if the token allows it.
 	Next http.Handler
 }
