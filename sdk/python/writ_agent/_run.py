@@ -4,7 +4,7 @@ import threading
 import urllib.request
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from time import monotonic
+from time import monotonic, time
 
 from ._authority import ROUNDS, Authority, Waiting, setting
 from ._error import WritError
@@ -38,13 +38,18 @@ class Shared:
 
 @dataclass
 class Source:
-    """The token of one audience. The times are monotonic."""
+    """The token of one audience. due and ends are ages, and may_force is monotonic."""
 
     lock: threading.Lock = field(default_factory=threading.Lock)
     token: Token | None = None
     due: float = 0
     ends: float = 0
     may_force: float = 0
+    asked: tuple[float, float] = (0, 0)  # monotonic, and by the wall clock
+
+    def age(self) -> float:
+        """The monotonic clock stops while the machine is suspended, and the wall clock can be set back."""
+        return max(monotonic() - self.asked[0], time() - self.asked[1])
 
 
 class Run:
@@ -98,21 +103,21 @@ class Run:
         self._check_open()
         s = self._sources.setdefault(audience, Source())
         with s.lock:
-            now = monotonic()
-            valid = s.token if now < s.ends else None
+            now, wall = monotonic(), time()
+            valid = s.token if s.age() < s.ends else None
             if valid and valid is refused and now >= s.may_force:
                 s.may_force = now + FORCE_PAUSE
-            elif valid and now < s.due:
+            elif valid and s.age() < s.due:
                 return valid
             try:
                 s.token, life = self._exchange(audience, self.key.holder, 1 if valid else ROUNDS)
             except WritError as e:
-                if not valid or e.code in ENDED:
+                if not valid or e.code in ENDED or s.age() >= s.ends:
                     s.token = None
                     raise
-                s.due = monotonic() + RETRY_PAUSE
+                s.due = s.age() + RETRY_PAUSE
                 return valid
-            s.due, s.ends = now + life / 2, now + life - min(MARGIN, life / 10)
+            s.asked, s.due, s.ends = (now, wall), life / 2, life - min(MARGIN, life / 10)
             return s.token
 
     def request(

@@ -20,13 +20,20 @@ interface Shared extends RunOptions {
   nonces: Map<string, string>; // by origin
 }
 
-/** The token of one audience. The times are those of performance.now. */
+/** The token of one audience. due and ends are ages, and mayForce is a time of performance.now. */
 interface Source {
   token?: Token;
   renewal?: Promise<Token>;
   due: number;
   ends: number;
   mayForce: number;
+  age: () => number;
+}
+
+/** Reads two clocks: the monotonic one stops while the machine is suspended, and the wall clock can be set back. */
+function stopwatch() {
+  const monotonic = performance.now(), wall = Date.now();
+  return () => Math.max(performance.now() - monotonic, Date.now() - wall);
 }
 
 async function exchange({ authority, discharge }: Shared, grant: Token, key: Key, json: object, rounds?: number) {
@@ -77,12 +84,12 @@ export class Run {
    */
   async token(audience: string, refused?: Token): Promise<Token> {
     this.#checkOpen();
-    const s = this.#sources.get(audience) ?? { due: 0, ends: 0, mayForce: 0 };
+    const s = this.#sources.get(audience) ?? { due: 0, ends: 0, mayForce: 0, age: () => 0 };
     this.#sources.set(audience, s);
     if (s.renewal) return s.renewal;
-    const now = performance.now(), valid = now < s.ends ? s.token : undefined;
+    const now = performance.now(), valid = s.age() < s.ends ? s.token : undefined;
     if (valid && valid === refused && now >= s.mayForce) s.mayForce = now + FORCE_PAUSE;
-    else if (valid && now < s.due) return valid;
+    else if (valid && s.age() < s.due) return valid;
     return (s.renewal = this.#renew(s, audience, valid).finally(() => delete s.renewal));
   }
 
@@ -152,15 +159,16 @@ export class Run {
   }
 
   async #renew(s: Source, audience: string, valid?: Token): Promise<Token> {
-    const asked = performance.now();
+    const age = stopwatch();
     try {
       const { token, life } = await this.#exchange(audience, this.key.holder, valid && 1);
-      s.due = asked + life / 2;
-      s.ends = asked + life - Math.min(MARGIN, life / 10);
+      s.age = age;
+      s.due = life / 2;
+      s.ends = life - Math.min(MARGIN, life / 10);
       return (s.token = token);
     } catch (e) {
-      s.due = performance.now() + RETRY_PAUSE;
-      if (valid && !hasCode(e, ...ENDED)) return valid;
+      s.due = s.age() + RETRY_PAUSE;
+      if (valid && s.age() < s.ends && !hasCode(e, ...ENDED)) return valid;
       delete s.token;
       throw e;
     }
