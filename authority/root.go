@@ -45,7 +45,11 @@ func (a *Authority) resetRoot(ctx context.Context, reason string, endOthers bool
 	if err := a.mayDoAll(ctx, t.Token); err != nil {
 		return nil, err
 	}
-	return &Bootstrapped{RootToken: t.Token, CAFingerprint: a.CAFingerprint()}, nil
+	answer := &Bootstrapped{RootToken: t.Token, CAFingerprint: a.CAFingerprint()}
+	if endOthers {
+		answer.Kept = a.keptSettings()
+	}
+	return answer, nil
 }
 
 // mayDoAll checks that a root token works before it is handed out.

@@ -28,7 +28,7 @@ var ErrNotRunning = errors.New("authority: no node runs here")
 const (
 	socketName  = "node.sock"
 	socketWait  = 30 * time.Second // for one call, from the first byte to the last
-	maxRootCall = 4 << 10          // bytes
+	maxRootCall = 64 << 10         // bytes
 	maxSocket   = 100              // bytes of a socket path that every system accepts
 )
 

@@ -93,7 +93,17 @@ func TestWorkloadHasNoOtherActor(t *testing.T) {
 
 func TestEndOthersSuspendsTrust(t *testing.T) {
 	w := newWorld(t, brokertest.Start(t, ""))
-	must(w.Authority.ResetRoot(t.Context(), true))
+	must(w.root.PushPolicy(t.Context(), api.PushPolicyRequest{BuiltIn: true}))
+	must(0, w.root.SetDetectors(t.Context(), api.WatchSettings{DryRun: true}))
+	for _, name := range strings.Fields("a b c d e f") {
+		w.register(name, "for files action read")
+	}
+	kept := strings.Join(must(w.Authority.ResetRoot(t.Context(), true)).Kept, "\n")
+	for _, want := range []string{"trust file version", "policy version 1: set by root at 20", "agent e: set by root", "older ones", "detectors"} {
+		if !strings.Contains(kept, want) {
+			t.Errorf("%q is missing in:\n%s", want, kept)
+		}
+	}
 	w.refused(w.swap(w.pod("ci", nil)), "not trusted")
 }
 
@@ -104,4 +114,16 @@ func TestResourceNamesTheNextService(t *testing.T) {
 	token := w.ok(w.swap(w.pod("ci", nil), "resource", "https://files.example/mcp"))
 	w.is(w.ok(w.swap(token, "subject_token_type", api.TokenTypeAccessToken, "audience", "mail", "secret", service)),
 		podSubject+" [builder] agent builder; resource app/**; resource app/inbox; service files mail")
+}
+
+func TestForbiddenScope(t *testing.T) {
+	w := newWorld(t, brokertest.Start(t, ""))
+	w.register("builder", "for files action read", "for mail action read")
+	pod, jag := w.pod("ci", nil), w.jag(nil)
+	w.refused(w.swap(pod, "scope", "delete"), "invalid_scope")
+	w.refused(w.swap(pod, "scope", "delete", "requested_token_type", api.TokenTypeGrant, "dpop", "yes"), "invalid_scope")
+	w.refused(w.redeem(jag, "client_assertion", pod, "scope", "delete"), "invalid_scope")
+	w.ok(w.redeem(jag, "client_assertion", pod))
+	service := must(w.Join(t.Context(), api.ServiceRequest{Name: "files", Audiences: []string{"files"}, Derive: []string{"mail"}}))
+	w.refused(w.swap(w.ok(w.swap(pod)), "subject_token_type", api.TokenTypeAccessToken, "audience", "mail", "secret", service, "scope", "delete"), "invalid_scope")
 }

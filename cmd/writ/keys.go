@@ -115,7 +115,8 @@ Changes made with the old root tokens stay, but their unused join secrets end. I
 token was stolen, use --end-others, because it gives access to every key. Each key is
 then replaced, the CA's too, and every token, credential and join secret ends. Pin the
 new fingerprint in the clients. Add the services and the recovery recipient again. Look
-for nodes that you do not know: writ cluster status.`,
+for nodes that you do not know: writ cluster status. Settings such as the policy stay: the
+command lists them, with the author and the time of their last change.`,
 		Example: `  writ serve --init --data-dir ./data --node-key ./node.key --root-token ./root.token \
     --listen 127.0.0.1:0 > env & node=$!
   until test -s env; do sleep 0.1; done
@@ -151,7 +152,12 @@ func (a *app) keysRoot(cmd *cobra.Command, flags *configFlags, out string, endOt
 	}
 	if endOthers {
 		a.say(cmd, "every other credential has ended, and every key was replaced: add the services again, and set the recovery recipient")
-		a.say(cmd, "the policy and the agents stay, and the trust file is suspended: check writ policy show, writ agent list and writ trust show, then push the file")
+		if answer.Kept = root.Kept; len(root.Kept) > 0 {
+			a.say(cmd, "these settings stay, and a thief may have made them: check each. A trust file is suspended until you push it again")
+		}
+		for _, line := range root.Kept {
+			a.say(cmd, "  %s", line)
+		}
 		a.say(cmd, "clients pin the new CA:")
 		answer.CAFingerprint = hex.EncodeToString(root.CAFingerprint[:])
 		if answer.Token != "" { // standard output is for the token
@@ -197,7 +203,8 @@ type credentialAnswer struct {
 	Token string `json:"token,omitempty"`
 	File  string `json:"file,omitempty"`
 
-	CAFingerprint string `json:"ca_fingerprint,omitempty"` // if the CA was replaced
+	CAFingerprint string   `json:"ca_fingerprint,omitempty"` // if the CA was replaced
+	Kept          []string `json:"kept,omitempty"`           // the settings that outlive --end-others
 }
 
 func newKeysRecovery(a *app) *cobra.Command {

@@ -17,6 +17,8 @@ type Bootstrapped struct {
 	RootToken string
 	// CAFingerprint is the SHA-256 of the cluster CA's certificate (DER).
 	CAFingerprint [32]byte
+	// Kept describes the settings that have outlived all credentials, in lines for a person.
+	Kept []string `json:",omitempty"`
 }
 
 // RootToken returns the common fields in the record of every root token.
