@@ -455,4 +455,6 @@ type Status struct {
 	Epoch       uint32    `json:"epoch"`
 	AuditSize   int64     `json:"audit_size"`
 	Started     time.Time `json:"started"`
+
+	PublicCertificateEnds time.Time `json:"public_certificate_ends,omitzero"` // of the public listener, if it has one
 }

@@ -444,4 +444,10 @@ func auditConsistency(x *exchange) (*api.Proof, error) {
 	return x.s.a.Audit().Consistency(older, newer)
 }
 
-func status(x *exchange) (*api.Status, error) { return x.s.a.Status(), nil }
+func status(x *exchange) (*api.Status, error) {
+	s := x.s.a.Status()
+	if c := x.s.certificate.Load(); c != nil {
+		s.PublicCertificateEnds = c.Current().Leaf.NotAfter
+	}
+	return s, nil
+}

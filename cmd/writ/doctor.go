@@ -31,7 +31,7 @@ func newDoctor(a *app) *cobra.Command {
 		Use:   "doctor",
 		Short: "look for faults between here and the authority",
 		Long: `Look for faults between here and the authority: configuration, credential, reachability,
-the pinned certificate and its end, the clock, and in a cluster the other nodes and
+the pinned and the public certificate, the clock, and in a cluster the other nodes and
 their clocks. With --config or --data-dir, check the node of this machine: its
 configuration, file modes, disk space, ports, peers and time service. Then the authority
 is checked only if WRIT_ADDR or --addr names it. It changes nothing.
@@ -195,6 +195,7 @@ func (a *app) checkNode(ctx context.Context, addr string, c *operator.Client, f 
 		role = "leader"
 	}
 	f.ok("status", "node %s of %s, %s, %s, index %d, epoch %d", status.Node, status.Cluster, status.Version, role, status.Applied, status.Epoch)
+	a.checkPublicCertificate(status.PublicCertificateEnds, f)
 	a.checkMembers(ctx, c, f)
 }
 
@@ -240,6 +241,8 @@ const (
 	// certificateLeft is the shortest remaining validity of a healthy node's certificate: the
 	// node renews it after two thirds of its 90 days.
 	certificateLeft = 20 * 24 * time.Hour
+	// publicCertificateLeft is the same for the public listener. Some CAs issue for only six days.
+	publicCertificateLeft = 2 * 24 * time.Hour
 )
 
 // checkCertificate checks when a node's certificate expires.
@@ -256,6 +259,20 @@ func (a *app) checkCertificate(s *tls.ConnectionState, f *findings) {
 		f.warn("certificate", hint, "it ends %s", a.when(ends))
 	default:
 		f.ok("certificate", "good until %s", a.when(ends))
+	}
+}
+
+// checkPublicCertificate checks the end of the public listener's certificate. Zero: it has none.
+func (a *app) checkPublicCertificate(ends time.Time, f *findings) {
+	const check, hint = "public cert", "renew the files public_cert and public_key; the node needs no restart"
+	switch left := ends.Sub(a.now()); {
+	case ends.IsZero():
+	case left < 0:
+		f.fail(check, &failure{Message: "it ended " + a.when(ends) + ": nobody can sign in", Hint: hint})
+	case left < publicCertificateLeft:
+		f.warn(check, hint, "it ends %s", a.when(ends))
+	default:
+		f.ok(check, "good until %s", a.when(ends))
 	}
 }
 

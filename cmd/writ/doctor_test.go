@@ -2,8 +2,14 @@ package main
 
 import (
 	"bytes"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
 	"encoding/json"
+	"encoding/pem"
 	"errors"
+	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -13,6 +19,7 @@ import (
 
 	"github.com/writ-dev/writ/authority"
 	"github.com/writ-dev/writ/authority/authoritytest"
+	"github.com/writ-dev/writ/authority/broker"
 	"github.com/writ-dev/writ/raftstore/raftstoretest"
 )
 
@@ -255,4 +262,36 @@ func operatorsDoctor(t *testing.T, c *authoritytest.Cluster, n *authoritytest.Cl
 		t.Fatalf("%v: %s %s", err, out.String(), errOut.String())
 	}
 	return all
+}
+
+// A running node reports its public certificate. On the node's machine, the files count.
+func TestDoctorPublicCertificate(t *testing.T) {
+	check := func(errs ...error) {
+		t.Helper()
+		if err := errors.Join(errs...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	n := authoritytest.Start(t, authoritytest.Options{Authority: func(c *authority.Config) { c.PublicURL = "https://writ.example" }})
+	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	file, config, leaf := filepath.Join(n.Dir, "public.pem"), filepath.Join(n.Dir, "writ.toml"), &x509.Certificate{NotAfter: time.Now().Add(72 * time.Hour)}
+	der, err := x509.CreateCertificate(rand.Reader, leaf, leaf, key.Public(), key)
+	private, keyErr := x509.MarshalPKCS8PrivateKey(key)
+	pair := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})...)
+	settings := fmt.Appendf(nil, "public_url = 'https://writ.example'\npublic_listen = '127.0.0.1:1'\npublic_cert = %q\npublic_key = %[1]q", file)
+	check(err, keyErr, os.WriteFile(file, pair, 0o600), os.WriteFile(config, settings, 0o600))
+	if all, _ := here(t, 1<<40, true, "--config", config, "--listen", n.Addr); len(all.about("public cert")) != 1 {
+		t.Errorf("the files are not checked: %v", all)
+	}
+
+	cert, certErr := broker.LoadCertificate(file, file, slog.Default())
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	check(certErr, err)
+	check(ln.Close())
+	_ = n.Server.ServePublic(t.Context(), ln, cert) // it takes the certificate, and returns
+	for ahead, want := range map[time.Duration]string{0: "ok", 48 * time.Hour: "warn", 96 * time.Hour: "fail"} {
+		if found, _ := doctor(t, n, ahead); found["public cert"].Result != want {
+			t.Errorf("want %s: %v", want, found)
+		}
+	}
 }

@@ -48,6 +48,11 @@ func (a *app) checkHere(cmd *cobra.Command, o *doctorOptions, f *findings) {
 	if c.PassphraseFile != "" {
 		checkSecret("passphrase", c.PassphraseFile, f)
 	}
+	if cert, err := c.publicFiles(c.logger(a.stderr)); err != nil {
+		f.fail("public files", err)
+	} else if cert != nil {
+		a.checkPublicCertificate(cert.Current().Leaf.NotAfter, f)
+	}
 	checkPort(cmd.Context(), c.Listen, f)
 	checkPeers(cmd.Context(), c, f)
 	switch synchronized, err := a.clockKept(); {
