@@ -78,7 +78,7 @@ lint: ## run the linters of .golangci.yml, pinned in .ci/tools, and check the ma
 	$(GO) tool -modfile=$(TOOLS) golangci-lint run ./...
 	for os in darwin windows; do GOOS=$$os $(GO) vet ./cmd/writ ./authority/grant ./authority/secrets ./internal/local $(CHECK); done
 	CGO_ENABLED=0 $(GO) -C cmd/writ-policy vet -trimpath .
-	cd .ci/manifests && $(GO) run . $(CURDIR)/deploy/kubernetes/writ.yaml $(CURDIR)/deploy/grafana/writ.json
+	cd .ci/manifests && $(GO) run . $(CURDIR)/deploy/kubernetes/*.yaml $(CURDIR)/deploy/grafana/writ.json
 
 BENCH = $(GO) test -run '^$$' -benchmem -benchtime $(BENCHTIME) -count $(COUNT)
 
