@@ -337,9 +337,10 @@ type Identity struct {
 
 // Identifier returns a copy that does not alias the token.
 func (id *Identity) Identifier() capability.Identifier {
+	names := string(id.Audience) + string(id.Subject) // one allocation
 	return capability.Identifier{
 		Epoch: id.Epoch, Generation: id.Generation, ID: id.ID,
 		NotAfter: time.UnixMilli(id.NotAfter).UTC(), Issued: int(id.Issued),
-		Audience: string(id.Audience), Subject: string(id.Subject),
+		Audience: names[:len(id.Audience)], Subject: names[len(id.Audience):],
 	}
 }

@@ -1,6 +1,9 @@
 package wire
 
-import "encoding/base64"
+import (
+	"encoding/base64"
+	"encoding/binary"
+)
 
 // sextet maps a base64url digit (RFC 4648 section 5) to its value, and other bytes to
 // 0xff.
@@ -10,6 +13,17 @@ var sextet = func() (t [256]byte) {
 	}
 	for i, c := range []byte("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_") {
 		t[c] = byte(i)
+	}
+	return t
+}()
+
+// shifted has the bits of each digit at each of the four places in a group of 24 bits. Other
+// bytes set bits above these.
+var shifted = func() (t [4][256]uint32) {
+	for place := range t {
+		for c, v := range sextet {
+			t[place][c] = uint32(v)<<(18-6*place) | uint32(v>>7)<<31
+		}
 	}
 	return t
 }()
@@ -41,13 +55,19 @@ func DecodeText(dst []byte, text string) ([]byte, Fault) {
 	start := len(dst)
 	dst = grow(dst, n)
 	out := dst[start:]
-	var bad byte
-	for len(text) >= 4 && len(out) >= 3 {
-		a, b, c, d := sextet[text[0]], sextet[text[1]], sextet[text[2]], sextet[text[3]]
-		bad |= a | b | c | d
-		out[0], out[1], out[2] = a<<2|b>>4, b<<4|c>>2, c<<6|d
-		text, out = text[4:], out[3:]
+	var all uint32
+	for len(text) > 8 && len(out) >= 8 {
+		a, b := group(text), group(text[4:])
+		all |= a | b
+		binary.BigEndian.PutUint64(out, uint64(a)<<40|uint64(b)<<16)
+		text, out = text[8:], out[6:]
 	}
+	for ; len(text) >= 4; text, out = text[4:], out[3:] {
+		a := group(text)
+		all |= a
+		out[0], out[1], out[2] = byte(a>>16), byte(a>>8), byte(a)
+	}
+	bad := byte(all >> 24)
 	switch len(text) {
 	case 2:
 		a, b := sextet[text[0]], sextet[text[1]]
@@ -66,6 +86,11 @@ func DecodeText(dst []byte, text string) ([]byte, Fault) {
 		return dst[:start], Malformed
 	}
 	return dst, ""
+}
+
+// group decodes the first four digits of text. The top bit is set if one of them is no digit.
+func group(text string) uint32 {
+	return shifted[0][text[0]] | shifted[1][text[1]] | shifted[2][text[2]] | shifted[3][text[3]]
 }
 
 // grow returns b extended by n bytes of undefined content.
