@@ -81,8 +81,9 @@ func setHeaders(m *verify.Message, h http.Header) (err error) {
 	return err
 }
 
+// single returns the only value of a header field, which is named in canonical form.
 func single(h http.Header, name string) (string, error) {
-	switch v := h.Values(name); {
+	switch v := h[name]; {
 	case len(v) == 0:
 		return "", nil
 	case len(v) > 1:

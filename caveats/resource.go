@@ -199,7 +199,7 @@ func validSegment(s string) bool {
 // refuses text that no caveat could match: a leading, doubled or trailing slash, and every
 // invalid segment (see the package documentation). Errors: ErrResource.
 func SplitResource(path string) ([]string, error) {
-	return splitSegments(path, func(s string) (string, bool) { return s, true })
+	return splitSegments(nil, path, func(s string) (string, bool) { return s, true })
 }
 
 // SplitURLPath splits the escaped path of a URL into decoded segments. The path is written like
@@ -210,14 +210,18 @@ func SplitResource(path string) ([]string, error) {
 // no client needs (%66 for f), because two parsers could read two different paths. The root,
 // "/", has no segments and is refused. Errors: ErrResource.
 func SplitURLPath(escaped string) ([]string, error) {
+	return splitURLPath(make([]string, 0, 8), escaped) // inlined, so the slice can be on the caller's stack
+}
+
+func splitURLPath(segments []string, escaped string) ([]string, error) {
 	path, ok := strings.CutPrefix(escaped, "/")
 	if !ok {
 		return nil, badResource("the path does not begin with a slash", escaped)
 	}
-	return splitSegments(path, unescape)
+	return splitSegments(segments, path, unescape)
 }
 
-func splitSegments(path string, decode func(string) (string, bool)) ([]string, error) {
+func splitSegments(segments []string, path string, decode func(string) (string, bool)) ([]string, error) {
 	if len(path) > maxResource {
 		return nil, fmt.Errorf("%w: %d bytes are more than %d", ErrResource, len(path), maxResource)
 	}
@@ -225,7 +229,9 @@ func splitSegments(path string, decode func(string) (string, bool)) ([]string, e
 	if n > maxSegments {
 		return nil, fmt.Errorf("%w: %d segments are more than %d", ErrResource, n, maxSegments)
 	}
-	segments := make([]string, 0, n)
+	if n > cap(segments) {
+		segments = make([]string, 0, n)
+	}
 	for raw := range strings.SplitSeq(path, "/") {
 		s, ok := decode(raw)
 		switch {
