@@ -43,8 +43,8 @@ func BenchmarkHandler(b *testing.B) {
 func TestAllocations(t *testing.T) {
 	bare, guarded, token := pair(t)
 	before := testing.AllocsPerRun(200, calling(t, bare, token))
-	if added := testing.AllocsPerRun(200, calling(t, guarded, token)) - before; added > 12 {
-		t.Errorf("the guard adds %v allocations, want at most 12", added)
+	if added := testing.AllocsPerRun(200, calling(t, guarded, token)) - before; added > 8 {
+		t.Errorf("the guard adds %v allocations, want at most 8", added)
 	}
 }
 

@@ -125,7 +125,12 @@ func (e *endpoint) serve(c *call, r *http.Request, next http.Handler) {
 	if e.settings.http.reader != nil {
 		e.settings.http.reader.Answer(w.Header(), http.StatusOK, req.Holder)
 	}
-	ctx := c.watch.start(e.settings.NewContext(r.Context(), &c.grant), &c.grant, defaultRecheck, w)
+	ctx := r.Context()
+	if e.settings.spans != nil {
+		ctx = enterTrace(ctx)
+	}
+	c.watch.ctx.grant = &c.grant
+	ctx = c.watch.start(ctx, &c.grant, defaultRecheck, w)
 	defer c.watch.stop()
 	r = r.WithContext(ctx)
 	c.gate.ResponseWriter, c.gate.body, c.gate.watch = w, r.Body, &c.watch

@@ -16,8 +16,7 @@ import (
 // watch checks a call's token at intervals while the call runs.
 type watch struct {
 	caller rechecker
-	ctx    context.Context
-	cancel context.CancelCauseFunc
+	ctx    callContext
 	every  time.Duration
 	writer http.ResponseWriter // its connection ends with the token; may be nil
 	ended  atomic.Bool         // the token is revoked or has expired
@@ -35,21 +34,21 @@ type rechecker interface {
 
 func (w *watch) start(ctx context.Context, caller rechecker, every time.Duration, writer http.ResponseWriter) context.Context {
 	w.caller, w.every, w.writer = caller, every, writer
-	w.ctx, w.cancel = context.WithCancelCause(ctx)
+	w.ctx.Context = ctx
 	if every <= 0 {
-		w.cancel(ErrNoGrant)
-		return w.ctx
+		w.ctx.end(ErrNoGrant)
+		return &w.ctx
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.timer = time.AfterFunc(every, w.look)
-	return w.ctx
+	return &w.ctx
 }
 
 func (w *watch) look() {
 	var end error
 	if !w.ended.Load() {
-		end = w.caller.Recheck(w.ctx)
+		end = w.caller.Recheck(&w.ctx)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -58,7 +57,7 @@ func (w *watch) look() {
 	}
 	if end != nil {
 		w.ended.Store(true)
-		defer w.cancel(end) // last: a handler that sees it reads and writes no more
+		defer w.ctx.end(end) // last: a handler that sees it reads and writes no more
 	}
 	if w.ended.Load() {
 		if w.writer == nil {
@@ -83,7 +82,59 @@ func (w *watch) stop() {
 		w.timer.Stop()
 	}
 	w.mu.Unlock()
-	w.cancel(context.Canceled)
+	w.ctx.end(context.Canceled)
+}
+
+// callContext is context.WithCancelCause and the value of the Grant, in the memory of the call.
+// It allocates, and registers with its parent, only when the handler uses it for more than
+// FromContext.
+type callContext struct {
+	context.Context
+	grant *Grant // may be nil
+
+	mu     sync.Mutex
+	child  context.Context
+	cancel context.CancelCauseFunc
+	cause  error // of the first call of end
+}
+
+func (c *callContext) Done() <-chan struct{} { return c.use().Done() }
+func (c *callContext) Err() error            { return c.use().Err() }
+
+func (c *callContext) Value(key any) any {
+	if key == (contextKey{}) && c.grant != nil {
+		return c.grant
+	}
+	return c.use().Value(key) // package context finds the cause this way
+}
+
+// String keeps fmt from reading the fields.
+func (c *callContext) String() string { return "guard.callContext" }
+
+func (c *callContext) use() context.Context {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case c.child != nil:
+	case c.cause == nil:
+		c.child, c.cancel = context.WithCancelCause(c.Context)
+	default: // the parent may have ended since, for another cause
+		c.child, c.cancel = context.WithCancelCause(context.WithoutCancel(c.Context))
+		c.cancel(c.cause)
+	}
+	return c.child
+}
+
+func (c *callContext) end(cause error) {
+	c.mu.Lock()
+	if c.cause == nil {
+		c.cause = cause
+	}
+	cancel := c.cancel
+	c.mu.Unlock()
+	if cancel != nil {
+		cancel(cause)
+	}
 }
 
 // gate passes on a handler's reads and writes until the call's token ends. A deadline alone
@@ -173,7 +224,7 @@ func (g *gate) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 		return nil, nil, err
 	}
 	h := &hijacked{Conn: conn}
-	ended := h.watch.start(context.WithoutCancel(g.watch.ctx), g.watch.caller, g.watch.every, nil)
+	ended := h.watch.start(context.WithoutCancel(&g.watch.ctx), g.watch.caller, g.watch.every, nil)
 	context.AfterFunc(ended, func() { conn.Close() })
 	g.watch.mu.Lock()
 	defer g.watch.mu.Unlock()
