@@ -83,6 +83,7 @@ func (a *Authority) prepareAdmit(req *trust.Request) (*minting, Call, error) {
 		m.record.Address = req.Address.WithZone("").String()
 	}
 	m.actFor(id, o)
+	m.delegateToAgents(0)
 	m.input.Origin.Flow, m.input.Origin.Address, m.input.Evidence.Holder = req.Flow, m.record.Address, req.Holder
 	if err := cmp.Or(m.setProgram(req.Program), a.setAdmission(m, req, o), addAdmitted(m, req, o)); err != nil {
 		return nil, Call{}, err

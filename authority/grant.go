@@ -194,6 +194,7 @@ func (a *Authority) prepareExchange(c Call, req *api.GrantExchangeRequest) (*min
 	if err != nil {
 		return nil, nil, err
 	}
+	m.setLine(parent, in, c.Branches)
 	if req.Audience == api.AdminAudience {
 		err = a.copyToRun(m, in, parent, req)
 	} else {
@@ -206,6 +207,30 @@ func (a *Authority) prepareExchange(c Call, req *api.GrantExchangeRequest) (*min
 		err = &api.Error{Code: capability.CodeExpired, Detail: "a time-before for this audience has passed"}
 	}
 	return m, grant, err
+}
+
+// setLine records which part of its agent makes an exchange, so that a detector's act stays there. The
+// steps that the caller cannot choose come first.
+func (m *minting) setLine(parent *state.TokenRecord, in *capability.Inspection, branches []capability.BranchID) {
+	r := &m.record
+	r.Line = parent.Line
+	// The holder of a person's login chooses the agent's name. A grant below a run is a subagent's.
+	if login := m.identity != nil && !m.identity.Workload && len(parent.Agents) == 0; login || parent.AsGrant().Depth > 1 {
+		r.Delegate(parent.ID.String())
+	}
+	for i := in.Identifier.Issued; i < len(in.Caveats); i++ {
+		if i == in.Identifier.Issued || terms.IsOneOf(in.Caveats[i].Condition, []string{"branch"}) {
+			r.Delegate(branches[i+1].String())
+		}
+	}
+	m.delegateToAgents(len(parent.Agents))
+}
+
+// delegateToAgents adds a step for each agent that acts for another, except for the first known ones.
+func (m *minting) delegateToAgents(known int) {
+	for i := max(1, known); i < len(m.record.Agents); i++ {
+		m.record.Delegate("agent " + m.record.Agents[i])
+	}
 }
 
 // newExchange checks a request, and begins the record of its result.

@@ -87,6 +87,9 @@ func (a *Authority) mint(m *minting, at propose.Time) (*state.TokenRecord, []str
 		return nil, nil, err
 	}
 	all := append(slices.Clip(m.caveats), approvals...)
+	if r.Slowed != 0 {
+		all = slices.Insert(all, len(m.caveats), minter.Caveat{Condition: r.SlowCondition()})
+	}
 	carried := all
 	if len(r.Grant) > 0 {
 		carried = m.caveats // only its tokens wait for people
@@ -184,6 +187,9 @@ func (a *Authority) registerJudged(ctx context.Context, l propose.Lane, c Call, 
 	if err := a.random(m.random[:]); err != nil {
 		return nil, err
 	}
+	asIssued := m.record
+	asIssued.IssuedBy = c.Name
+	m.record.Slowed = a.machine.SlowedBy(&asIssued, a.now())
 	value, err := a.proposer.Propose(ctx, &propose.Change{
 		Lane:   l,
 		Header: header(cmp.Or(m.kind, state.KindIssue), c),
@@ -507,7 +513,7 @@ func (a *Authority) prepareDerive(ctx context.Context, c Call, req *api.DeriveRe
 	m := &minting{record: state.TokenRecord{
 		Audience: req.Audience, Subject: id.Subject, Owner: parent.Owner, Purpose: parent.Purpose, Auditor: parent.Auditor,
 		Agent: parent.Agent, Parent: &state.Parent{Token: id.ID, Branches: branches, Holders: addedHolders(in, parent)},
-		Actors: append(slices.Clone(parent.Actors), service.Name), Issuer: parent.Watched().Issuer,
+		Actors: append(slices.Clone(parent.Actors), service.Name), Issuer: parent.Watched().Issuer, Line: parent.Line,
 	}}
 	m.input.Origin.Flow = policy.FlowDerive
 	if m.ttl, err = ttl(req.TTLSeconds, false); err != nil {
@@ -520,6 +526,9 @@ func (a *Authority) prepareDerive(ctx context.Context, c Call, req *api.DeriveRe
 	conditions, ends, err := inherited(in, true)
 	if err != nil {
 		return nil, err
+	}
+	if parent.Slowed != 0 { // a finding stays at its audience
+		conditions = slices.DeleteFunc(conditions, func(c string) bool { return c == parent.SlowCondition() })
 	}
 	if ends <= a.now() {
 		return nil, &api.Error{Code: capability.CodeExpired, Detail: "the token presented has expired"}

@@ -112,14 +112,6 @@ func (a *Authority) prepareLease(c Call, req *api.LeaseRequest) (*state.Lease, e
 	if r == nil && len(body.Owners) > 0 || r != nil && (r.Audience != id.Audience || id.Issued < len(branches) && branches[id.Issued] != r.Tail) {
 		return nil, &api.Error{Code: capability.CodeUnregistered, Detail: "the authority did not issue this token"}
 	}
-	if r != nil {
-		// A slowed agent must not fill the log with refused leases.
-		if err := a.machine.CheckPace(r, body, a.now()); err != nil {
-			if repeated, _ := a.machine.Remembers(c.Name, c.Request, c.Body); !repeated {
-				return nil, serviceError(err)
-			}
-		}
-	}
 	if req.Lease != "" {
 		if err := body.Close.UnmarshalText([]byte(req.Lease)); err != nil {
 			return nil, invalid("lease: 32 hexadecimal digits in lower case")

@@ -77,15 +77,7 @@ func (w *Watch) propose(ctx context.Context, f *state.Find) (taken bool, err err
 	} else if err != nil {
 		return false, err
 	}
-	r := value.(*state.FindResult)
-	if r.Action == api.WatchSlow {
-		leases, err := a.machine.LeasesAt(f.Watched, a.now())
-		if len(leases) > 0 {
-			a.recall(leases)
-		}
-		return true, err
-	}
-	_, err = a.reachRest(ctx, &state.RevokeResult{More: r.More})
+	_, err = a.reachRest(ctx, &state.RevokeResult{More: value.(*state.FindResult).More})
 	return true, err
 }
 

@@ -24,7 +24,10 @@ type Use struct {
 	Issuer  string             `json:"issuer,omitempty"` // the operator that chose the subject
 	Owner   string             `json:"owner,omitempty"`
 	Grant   capability.TokenID `json:"grant,omitzero"` // the highest grant above the token
+	// Line names the login or the subagent that got the token. It has one step for each delegation.
+	Line string `json:"line,omitempty"`
 	// Lent is set for a derived token, and for a narrowed bearer token: the agent may have passed it on.
+	// It is also set if the reporter is not a service with keys, and the audience has another service.
 	Lent   bool   `json:"lent,omitempty"`
 	Undead bool   `json:"undead,omitempty"` // the token was revoked over a minute before the call
 	Spent  uint32 `json:"spent,omitempty"`  // millionths of the grant's budget

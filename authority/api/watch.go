@@ -19,7 +19,7 @@ type WatchAction string
 const (
 	WatchOff      WatchAction = "off"       // the detector makes no findings
 	WatchAlert    WatchAction = "alert"     // the finding is only recorded
-	WatchSlow     WatchAction = "slow"      // 10 calls in 10 seconds
+	WatchSlow     WatchAction = "slow"      // the tokens are revoked, and the next ones allow 10 calls in 10 seconds
 	WatchEndToken WatchAction = "end-token" // the token in the evidence is revoked; if unproven, its branch
 	WatchStop     WatchAction = "stop"      // all tokens are revoked, and none is issued until a person answers
 )
@@ -155,6 +155,8 @@ type Finding struct {
 	ID       uint64 `json:"id,omitempty"` // 0 in a replay
 	Detector string `json:"detector"`
 	Watched
+	// Line names the login or the subagent that the action is limited to. It is empty for the whole agent.
+	Line       string          `json:"line,omitempty"`
 	Action     WatchAction     `json:"action"`
 	Wanted     WatchAction     `json:"wanted,omitempty"`  // by the rules, if Action is milder
 	Because    string          `json:"because,omitempty"` // the reason why Action is milder

@@ -93,7 +93,6 @@ func (l *blocks) within(f func()) bool {
 
 var (
 	errLeaseTimeout = &capability.Refusal{Code: capability.CodeUnavailable, Detail: "no lease on the call budget in time"}
-	errSlowed       = &capability.Refusal{Code: capability.CodeRateLimited, Detail: "a detector of the authority has slowed this agent", RetryAfter: 10 * time.Second}
 	errTooManyPaths = &capability.Refusal{Code: capability.CodeUnavailable, Detail: "too many call budgets are in use at once"}
 )
 
@@ -336,8 +335,6 @@ func leaseRefusal(err error) error {
 	switch capability.CodeOf(err) {
 	case capability.CodeBudgetExhausted, capability.CodeUnregistered, capability.CodeRevoked:
 		return err
-	case capability.CodeRateLimited:
-		return errSlowed
 	}
 	return &capability.Refusal{Code: capability.CodeUnavailable, Detail: fmt.Sprintf("lease on the call budget: %v", err)}
 }

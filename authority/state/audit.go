@@ -84,6 +84,7 @@ type auditRecord struct {
 	Finding   uint64             `json:"finding,omitempty"`
 	Detector  string             `json:"detector,omitempty"`
 	AgentName string             `json:"agent_name,omitempty"`
+	Line      string             `json:"line,omitempty"`
 	Watch     *api.WatchSettings `json:"watch,omitempty"`
 }
 

@@ -121,10 +121,6 @@ func (a *applier) lease(h *Header, b *Lease) (*LeaseResult, error) {
 		return nil, err
 	}
 	e, home := a.tokens.find(b.Token), ownerAt(len(b.Path)-1, b.Owners, b.Token)
-	slowed := a.restraint(h, e, api.WatchSlow)
-	if err := slowed.checkPace(b, h.now()); err != nil {
-		return nil, err
-	}
 	path, fresh, err := a.budgetsOf(b)
 	if err != nil {
 		return nil, err
@@ -165,10 +161,6 @@ func (a *applier) lease(h *Header, b *Lease) (*LeaseResult, error) {
 	// Grant half of the remaining calls, divided by the number of lessees, so that one lessee
 	// does not hold the last calls alone.
 	granted := min(b.Want, left, max(1, b.Least, left/2/uint64(deepest.lessees)))
-	if slowed != nil && b.Unit == "" {
-		granted = 1
-		a.countSlowed(h, slowed)
-	}
 	branches := make([]capability.BranchID, len(path))
 	for i, p := range b.Path {
 		path[i].remaining -= granted

@@ -1,11 +1,11 @@
 package state
 
 import (
-	"bytes"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/writ-dev/writ/authority/api"
@@ -45,6 +45,7 @@ type Find struct {
 	At       int64               `cbor:"4,keyasint"`           // of the call in the evidence, Unix ms
 	Agents   uint32              `cbor:"5,keyasint,omitempty"` // an estimate of the audience's active agents
 	Trial    bool                `cbor:"6,keyasint,omitempty"` // the audience is in its first days of reports
+	Line     string              `cbor:"7,keyasint,omitempty"` // the part of the agent that made the evidence: see LineStep
 }
 
 // FindResult has the action in force.
@@ -53,7 +54,7 @@ type FindResult struct {
 	More   bool // Reach commands have to revoke more tokens
 }
 
-// Resume closes a finding, and those open findings of its agent whose action is no stronger.
+// Resume closes a finding, and those open findings within its line whose action is no stronger.
 // Result: *ResumeResult.
 type Resume struct {
 	Finding uint64 `cbor:"1,keyasint"`
@@ -77,10 +78,8 @@ type finding struct {
 	Seen       int64           `cbor:"38,keyasint"`
 	Answered   int64           `cbor:"39,keyasint,omitempty"`
 	AnsweredBy string          `cbor:"40,keyasint,omitempty"`
-	Window     int64           `cbor:"41,keyasint,omitempty"` // start of the present slowWindow
-	Leased     int             `cbor:"42,keyasint,omitempty"` // calls in that window
 
-	// A stop pauses the grant of the evidence's token, for runs from this stamp on.
+	// A stop of more than a subagent pauses the grant of the evidence's token, for runs from this stamp on.
 	Grant capability.TokenID `cbor:"43,keyasint,omitzero"`
 	Stamp int64              `cbor:"44,keyasint,omitempty"`
 }
@@ -164,7 +163,7 @@ func (a *applier) setWatch(h *Header, b *api.WatchSettings) (*struct{}, error) {
 func (b *Find) valid() bool {
 	w, e := &b.Watched, &b.Evidence
 	return capability.ValidName(b.Detector, 32) && capability.ValidName(w.Subject, capability.MaxSubject) &&
-		capability.ValidName(w.Audience, capability.MaxAudience) && validText(e.Summary) &&
+		capability.ValidName(w.Audience, capability.MaxAudience) && validText(e.Summary) && validLine(b.Line) &&
 		max(len(w.Agent), len(w.Issuer), len(e.Service), len(e.Call)) <= MaxText
 }
 
@@ -173,8 +172,10 @@ func (a *applier) find(h *Header, b *Find) (*FindResult, error) {
 	if h.Actor.Token != (capability.TokenID{}) || !b.valid() {
 		return nil, refuse(api.CodeInvalid, "the finding is malformed, or does not come from a node")
 	}
-	if e := a.tokens.find(b.Evidence.Token); e != nil && a.record(e.id).Watched() != b.Watched {
-		return nil, refuse(api.CodeInvalid, "the evidence is about the token of another agent or audience")
+	if e := a.tokens.find(b.Evidence.Token); e != nil {
+		if r := a.record(e.id); r.Watched() != b.Watched || !strings.HasPrefix(r.Line, b.Line) {
+			return nil, refuse(api.CodeInvalid, "the evidence is about the token of another agent or audience")
+		}
 	}
 	fs, now := &a.findings, h.now()
 	wanted, _ := fs.settings.Rule(b.Detector, b.Watched)
@@ -185,13 +186,17 @@ func (a *applier) find(h *Header, b *Find) (*FindResult, error) {
 		return &FindResult{Action: api.WatchOff}, nil
 	}
 	action, because := a.temper(b, wanted, now)
-	f := fs.first(b.Watched, func(f *finding) bool { return f.repeats(b) && f.open(now) })
+	b.Line = fs.answerable(b, now)
+	f := fs.first(b.Watched, func(f *finding) bool { return f.repeats(b) && f.open(now) && f.Line == b.Line })
 	if f == nil {
 		f = &finding{Find: *b, ID: 1, Opened: now}
 		if n := len(fs.all); n > 0 {
 			f.ID = fs.all[n-1].ID + 1
 		}
-		if err := a.makeRoomForFinding(b.Watched, action, now); err != nil {
+		if err := a.makeRoomForFinding(b, action, now); err != nil && len(b.Line) > LineStep {
+			b.Line = b.Line[:LineStep] // a full table must not protect a subagent
+			return a.find(h, b)
+		} else if err != nil {
 			return nil, err
 		}
 		fs.add(f)
@@ -219,6 +224,7 @@ func (f *finding) auditRecord(action string) auditRecord {
 	return auditRecord{
 		Action: action, Finding: f.ID, Detector: f.Detector, Kind: string(f.Action), Subject: f.Watched.Subject, AgentName: f.Watched.Agent,
 		Audience: f.Watched.Audience, Token: textOf(f.Evidence.Token), Branch: textOfBranch(f.Evidence.Branch), Service: f.Evidence.Service,
+		Line: f.Line,
 	}
 }
 
@@ -256,8 +262,8 @@ func (a *applier) temper(b *Find, wanted api.WatchAction, now int64) (action api
 		because = fmt.Sprintf("%d subjects of the audience trip this detector at once", crowd)
 	case revokes(action) && fs.others(b, func(f *finding) bool { return revokes(f.Action) && recent(f.Acted, now, time.Hour) }) >= maxStopped:
 		because = fmt.Sprintf("%d subjects of the audience lost tokens in the last hour", maxStopped)
-	case action == api.WatchSlow && e != nil && !bytes.Contains(a.record(e.id).Unsigned, []byte("max-calls ")):
-		because = "the token was issued without max-calls"
+	case a.wasRemoved(b.Evidence.Service):
+		because = "the service that reported the call was removed"
 	case action == api.WatchEndToken && !a.mayEnd(e, &b.Evidence):
 		because = "the token has ended, or has too many revoked branches"
 	default:
@@ -284,9 +290,10 @@ func (fs *findings) others(b *Find, matches func(*finding) bool) int {
 }
 
 // makeRoomForFinding gives each subject and each audience a share of the open findings. A full table
-// loses its oldest closed finding: one of the same audience, if that has more than its share.
-func (a *applier) makeRoomForFinding(w api.Watched, action api.WatchAction, now int64) error {
-	fs := &a.findings
+// loses its oldest closed finding: one of the same audience, if that has more than its share. Lines of
+// several steps have a share of their own.
+func (a *applier) makeRoomForFinding(b *Find, action api.WatchAction, now int64) error {
+	fs, w := &a.findings, b.Watched
 	var open, ofAudience, ofSubject, closedHere int
 	for _, f := range fs.all {
 		here := f.Watched.Audience == w.Audience
@@ -296,7 +303,7 @@ func (a *applier) makeRoomForFinding(w api.Watched, action api.WatchAction, now 
 			if here {
 				ofAudience++
 			}
-			if here && f.Watched.Subject == w.Subject && f.Watched.Issuer == w.Issuer {
+			if here && f.Watched.Subject == w.Subject && f.Watched.Issuer == w.Issuer && (len(f.Line) > LineStep) == (len(b.Line) > LineStep) {
 				ofSubject++
 			}
 		case here:
@@ -340,11 +347,11 @@ func (a *applier) resume(h *Header, b *Resume) (*ResumeResult, error) {
 	// Answering an alert must not lift a stop that the person has not seen.
 	named, r := *fs.all[i], new(ResumeResult)
 	for _, f := range fs.of[placeOf(named.Watched)] {
-		if f.ID == named.ID || f.Watched == named.Watched && named.open(h.now()) && f.open(h.now()) && f.Action.Strength() <= named.Action.Strength() {
+		if f.ID == named.ID || f.Watched == named.Watched && named.covers(f.Line) && named.open(h.now()) && f.open(h.now()) && f.Action.Strength() <= named.Action.Strength() {
 			f.Answered, f.AnsweredBy = h.now(), h.Actor.Name
 			a.w.put(bucketBroker, f.key(), encoded(f))
 			record := f.auditRecord("resume")
-			record.Reason = b.Reason
+			record.Reason, record.Reached = b.Reason, a.endSlowed(h, f)
 			a.audit(h, record)
 			r.Findings = append(r.Findings, f.ID)
 		}
@@ -398,7 +405,7 @@ func (m *Machine) Findings(q api.FindingQuery, now int64) *api.FindingList {
 
 func (f *finding) info(now int64) api.Finding {
 	info := api.Finding{
-		ID: f.ID, Detector: f.Detector, Watched: f.Watched, Action: f.Action, Wanted: f.Wanted, Because: f.Because, Evidence: f.Evidence,
+		ID: f.ID, Detector: f.Detector, Watched: f.Watched, Line: f.Line, Action: f.Action, Wanted: f.Wanted, Because: f.Because, Evidence: f.Evidence,
 		Open: f.open(now), Opened: time.UnixMilli(f.Opened).UTC(), Seen: time.UnixMilli(f.Seen).UTC(), AnsweredBy: f.AnsweredBy,
 	}
 	if f.Answered != 0 {

@@ -2,7 +2,6 @@ package state
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"reflect"
 	"strings"
@@ -17,7 +16,7 @@ func TestGoldenFindings(t *testing.T) {
 		&api.WatchSettings{DryRun: true, SkipTrial: true, Rules: []api.WatchRule{{Detector: "rate", Audience: "a", Subject: "s", Agent: "g", Action: api.WatchStop, Threshold: 1}}},
 		&Find{
 			"rate", api.Watched{Subject: "s", Agent: "g", Audience: "a"},
-			api.FindingEvidence{Summary: "s", Service: "v", Token: bits("t"), Branch: bits("b"), Call: "c", Unproven: true}, 1, 2, true,
+			api.FindingEvidence{Summary: "s", Service: "v", Token: bits("t"), Branch: bits("b"), Call: "c", Unproven: true}, 1, 2, true, "",
 		},
 		&Resume{1, "r"},
 	}
@@ -112,33 +111,58 @@ func TestStopOfManyTokens(t *testing.T) {
 	}
 }
 
-func TestSlowLeases(t *testing.T) {
+func TestSlowedAgentHasOnlyTokensWithTheRate(t *testing.T) {
 	r := formed(t)
-	leased := func(subject string) (calls uint64) {
-		id := r.issue("token", "corp", subject)
-		for i := range 2 * slowCalls {
-			got, err := r.do(KindLease, &Lease{
-				ID: bits(fmt.Sprint(id, i)), Token: id, Chain: []capability.BranchID{{1}}, Path: []PathPoint{{capability.BranchID{1}, 1 << 20}}, Want: 50, Lessee: SystemActor,
-			})
-			if err == nil {
-				calls += got.(*LeaseResult).Granted
-			} else if !errors.Is(err, capability.CodeRateLimited) {
-				t.Fatal(err)
+	old, other := r.issue("old", "corp", "alice"), r.issue("other", "corp", "bob")
+	r.finds(r.report("corp", "alice"), api.WatchSlow)
+	r.refused(api.CodePolicyChanged, KindIssue, &Issue{Record: r.record("minted before", "corp", "alice")})
+	next := r.record("next", "corp", "alice")
+	next.Slowed = 1
+	r.must(KindIssue, &Issue{Record: next})
+	second := r.report("corp", "alice")
+	second.Detector = "rate"
+	r.finds(second, api.WatchSlow)
+	if !r.m.IsRevoked(old, nil) || r.m.IsRevoked(other, nil) || r.m.IsRevoked(next.ID, nil) {
+		t.Error("not exactly the token without the rate was revoked")
+	}
+	r.stamp += FindingQuiet.Milliseconds()
+	r.issue("later", "corp", "alice")
+}
+
+func TestDelegatorAnswersForItsThirdSubagent(t *testing.T) {
+	r := watching(t, api.WatchStop)
+	line := func(steps string) (line string) {
+		for _, step := range steps {
+			line = below(line, string(step))
+		}
+		return line
+	}
+	for _, c := range [][2]string{{"ax", "ax"}, {"ay", "ax"}, {"az", "a ax"}, {"b", "a ax b"}, {"aw", "a ax b"}, {"c", " a ax b d"}} {
+		f := r.report("corp", "alice")
+		f.Line = line(c[0])
+		r.finds(f, api.WatchStop)
+		var paused []string
+		for _, steps := range []string{"", "a", "ax", "b", "d"} {
+			if r.m.CheckPaused(&TokenRecord{Audience: "corp", Subject: "alice", IssuedBy: SystemActor, Line: line(steps)}) != nil {
+				paused = append(paused, steps)
 			}
 		}
-		return calls
+		if strings.Join(paused, " ") != c[1] {
+			t.Errorf("after %s: %q are paused", c[0], paused)
+		}
 	}
-	got := []uint64{leased("alice")}
-	r.finds(r.report("corp", "alice"), api.WatchSlow)
-	got = append(got, leased("alice"), leased("alice"), leased("bob"))
-	if old := must(r.m.LeasesAt(r.report("corp", "alice").Watched, r.stamp)); len(old) != 2*slowCalls {
-		t.Errorf("%d leases to ask back", len(old))
+	if got := r.must(KindResume, &Resume{3, "harmless"}).(*ResumeResult).Findings; fmt.Sprint(got) != "[1 2 3]" {
+		t.Errorf("the answer about one subagent closed %v", got)
 	}
-	r.stamp += slowWindow.Milliseconds()
-	got = append(got, leased("alice"))
-	r.stamp += FindingQuiet.Milliseconds()
-	if got = append(got, leased("alice")); fmt.Sprint(got) != "[1000 10 0 1000 10 1000]" {
-		t.Error(got)
+
+	// A subagent that fills the table answers for that itself.
+	for i := range 2*maxOfSubject + 1 {
+		f := r.report("mail", "alice")
+		f.Line = line(fmt.Sprintf("a%07b", i))
+		r.finds(f, api.WatchStop)
+	}
+	if got := r.m.Findings(api.FindingQuery{}, r.stamp).Findings[0]; got.Line != line("a") {
+		t.Errorf("%+v", got)
 	}
 }
 
@@ -148,8 +172,12 @@ func TestFindingsThatOnlyAlert(t *testing.T) {
 		"first 7 days":   func(_ *rig, f *Find) { f.Trial = true },
 		"another caller": func(_ *rig, f *Find) { f.Evidence.Unproven = true },
 		"only people":    func(_ *rig, f *Find) { f.Watched.Audience = api.AdminAudience },
-		"max-calls":      func(r *rig, f *Find) { f.Evidence.Token = r.issue("t", "corp", "alice") },
-		"has ended":      func(_ *rig, f *Find) { f.Detector = "copied" },
+		"was removed": func(r *rig, f *Find) {
+			r.must(KindAddService, &AddService{Name: "liar", Audiences: []string{"corp"}, JoinHash: Digest{1}, JoinUntil: r.stamp + 1000})
+			r.must(KindRemoveService, &RemoveService{"liar", "compromised"})
+			f.Evidence.Service = "liar"
+		},
+		"has ended": func(_ *rig, f *Find) { f.Detector = "copied" },
 	} {
 		r := formed(t)
 		f := r.report("corp", "alice")

@@ -3,7 +3,6 @@ package state
 import (
 	"cmp"
 	"fmt"
-	"time"
 
 	bolt "go.etcd.io/bbolt"
 
@@ -12,11 +11,22 @@ import (
 	"github.com/writ-dev/writ/capability/revocation"
 )
 
-// A slowed agent can lease slowCalls calls in each slowWindow, one at a time.
-const (
-	slowCalls  = 10
-	slowWindow = 10 * time.Second
-)
+// SlowCondition returns the rate of a slowed token. Its owner stands for the finding, so that all tokens
+// count together.
+func (r *TokenRecord) SlowCondition() string {
+	owner := nameHash(fmt.Sprintf("writ/v1/slow %s %d", r.Subject, r.Slowed))
+	return fmt.Sprintf("max-rate 10/10s %s/%s", capability.TokenID(owner), capability.BranchID(owner))
+}
+
+// SlowedBy returns the finding that slows a new token at now (Unix ms), or 0.
+func (m *Machine) SlowedBy(r *TokenRecord, now int64) (finding uint64) {
+	m.read(func(mem *memory) {
+		if f := mem.findings.inForce(r, api.WatchSlow, now); f != nil {
+			finding = f.ID
+		}
+	})
+	return finding
+}
 
 // Watched returns the agent and audience of a token.
 func (r *TokenRecord) Watched() api.Watched {
@@ -30,18 +40,9 @@ func (r *TokenRecord) Watched() api.Watched {
 	return w
 }
 
-// inForce returns an agent's open finding with this action, or nil.
-func (fs *findings) inForce(w api.Watched, action api.WatchAction, now int64) *finding {
-	return fs.first(w, func(f *finding) bool { return f.Action == action && f.open(now) })
-}
-
-// restraint is like inForce, for a registered token. It reads the record only if the token's subject
-// has findings.
-func (a *applier) restraint(h *Header, e *tokenEntry, action api.WatchAction) *finding {
-	if a.findings.of[[2]name16{e.subject, e.audience}] == nil {
-		return nil
-	}
-	return a.findings.inForce(a.record(e.id).Watched(), action, h.now())
+// inForce returns an open finding with this action that covers a token, or nil.
+func (fs *findings) inForce(r *TokenRecord, action api.WatchAction, now int64) *finding {
+	return fs.first(r.Watched(), func(f *finding) bool { return f.Action == action && f.open(now) && f.covers(r.Line) })
 }
 
 // act revokes the tokens that a finding's action ends. It returns their ids, and whether Reach
@@ -64,16 +65,18 @@ func (a *applier) act(h *Header, f *finding) (reached []string, more bool) {
 			rec.Kind, rec.Branch = revocation.Branch, f.Evidence.Branch
 		}
 		end(e)
-	case api.WatchStop:
-		grant, _ := a.tokens.origin(a.tokens.byID[f.Evidence.Token])
-		f.Grant, f.Stamp = a.tokens.slots[grant].id, h.Stamp
+	case api.WatchSlow, api.WatchStop:
+		slot, _ := a.tokens.origin(a.tokens.byID[f.Evidence.Token])
+		if grant := capability.TokenID(a.tokens.slots[slot].id); f.Action == api.WatchStop && f.covers(below("", grant.String())) {
+			f.Grant, f.Stamp = grant, h.Stamp
+		}
 		for i, id := range sortedIDs(a.tokensAt(f.Watched, h.now())) {
 			if max(i, len(reached)) >= a.step.reach {
 				a.schedule(h, firstOf(id))
 				return reached, true
 			}
-			if _, dead := a.revoked.tokens[id]; !dead && a.record(id).Watched() == f.Watched {
-				end(a.tokens.find(id))
+			if e := a.tokens.find(id); a.restrained(h, e) {
+				end(e)
 			}
 		}
 	}
@@ -101,16 +104,37 @@ func (m *memory) tokensAt(w api.Watched, now int64) (ids []capability.TokenID) {
 	return ids
 }
 
-// stopped reports whether a token's agent is stopped and the token is not revoked yet.
-func (a *applier) stopped(h *Header, e *tokenEntry) bool {
-	_, dead := a.revoked.tokens[e.id]
-	return !dead && a.restraint(h, e, api.WatchStop) != nil
+// restrained reports whether a finding has yet to revoke a token: it is stopped, or slowed and lacks the rate.
+func (a *applier) restrained(h *Header, e *tokenEntry) bool {
+	fs := &a.findings
+	if _, dead := a.revoked.tokens[e.id]; dead || fs.of[[2]name16{e.subject, e.audience}] == nil {
+		return false
+	}
+	r := a.record(e.id)
+	return fs.inForce(r, api.WatchStop, h.now()) != nil || r.Slowed == 0 && fs.inForce(r, api.WatchSlow, h.now()) != nil
+}
+
+// endSlowed revokes the tokens with a finding's rate, so that their grant replaces them. Other tokens keep
+// the rate until they expire: those without a grant, with derived tokens, or beyond one command's work.
+func (a *applier) endSlowed(h *Header, f *finding) (reached []string) {
+	if f.Action != api.WatchSlow {
+		return nil
+	}
+	ids := sortedIDs(a.tokensAt(f.Watched, h.now()))
+	for _, id := range ids[max(0, len(ids)-a.step.reach):] {
+		e := a.tokens.find(id)
+		if _, dead := a.revoked.tokens[id]; !dead && e.child == 0 && a.tokens.exchangedFrom(e) != nil && a.record(id).Slowed == f.ID {
+			a.revokeDerived(h, e, fmt.Sprintf("finding %d no longer slows its agent", f.ID))
+			reached = append(reached, id.String())
+		}
+	}
+	return reached
 }
 
 // checkPaused refuses a new token for a stopped agent. The holder of a login chooses the agent's name,
 // so the grant is paused under every name. Only the runs that other agents began before the stop go on.
 func (m *memory) checkPaused(r *TokenRecord) error {
-	if f := m.findings.inForce(r.Watched(), api.WatchStop, 0); f != nil { // time does not end a stop
+	if f := m.findings.inForce(r, api.WatchStop, 0); f != nil { // time does not end a stop
 		return refuse(api.CodePaused, fmt.Sprintf("a detector stopped this agent at %s; an operator can let it go on with: writ watch resume %d", r.Audience, f.ID))
 	}
 	if r.Parent == nil || len(m.findings.all) == 0 {
@@ -130,58 +154,6 @@ func (m *memory) checkPaused(r *TokenRecord) error {
 func (m *Machine) CheckPaused(r *TokenRecord) (err error) {
 	m.read(func(mem *memory) { err = mem.checkPaused(r) })
 	return err
-}
-
-// checkPace refuses a lease that a slowed agent may not have now. f is nil if it is not slowed.
-func (f *finding) checkPace(b *Lease, now int64) error {
-	if f != nil && b.Unit == "" && (b.Least > 1 || f.Leased >= slowCalls && recent(f.Window, now, slowWindow)) {
-		return refuse(capability.CodeRateLimited, fmt.Sprintf("a detector slowed this agent: finding %d", f.ID))
-	}
-	return nil
-}
-
-// countSlowed counts one leased call of a slowed agent.
-func (a *applier) countSlowed(h *Header, f *finding) {
-	if !recent(f.Window, h.now(), slowWindow) {
-		f.Window, f.Leased = h.now(), 0
-	}
-	f.Leased++
-	a.w.put(bucketBroker, f.key(), encoded(f))
-}
-
-// CheckPace returns the error that a slowed agent's lease would get at now (Unix ms), without
-// writing a log entry. r is the record of the lease's token.
-func (m *Machine) CheckPace(r *TokenRecord, b *Lease, now int64) (err error) {
-	m.read(func(mem *memory) { err = mem.findings.inForce(r.Watched(), api.WatchSlow, now).checkPace(b, now) })
-	return err
-}
-
-// LeasesAt returns up to 1,024 open leases of more than one call that a subject's tokens can spend at
-// an audience.
-func (m *Machine) LeasesAt(w api.Watched, now int64) (open []OpenLease, err error) {
-	var homes []capability.TokenID
-	m.read(func(mem *memory) {
-		seen := make(map[uint32]bool)
-		for _, id := range mem.tokensAt(w, now) {
-			for slot := mem.tokens.byID[id]; slot != 0 && !seen[slot]; slot = mem.tokens.slots[slot].parent {
-				if seen[slot] = true; mem.tokens.slots[slot].budgets > 0 {
-					homes = append(homes, mem.tokens.slots[slot].id)
-				}
-			}
-		}
-	})
-	err = m.view(func(tx *bolt.Tx) error {
-		for _, id := range homes {
-			prefixed(tx, bucketLeases, id[:], func(k, v []byte) {
-				var r leaseRecord
-				if mustDecode(v, &r); len(open) < maxOpenLeases && r.Unit == "" && r.Granted > 1 && cmp.Or(r.Audience, w.Audience) == w.Audience {
-					open = append(open, OpenLease{LeaseID(k[16:]), r.Lessee})
-				}
-			})
-		}
-		return nil
-	})
-	return open, err
 }
 
 // RevokedAt returns when a token, this branch of it, or its subject was revoked, in Unix

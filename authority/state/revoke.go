@@ -545,8 +545,8 @@ func (a *applier) reachOn(h *Header, _ *Reach) (*ReachResult, error) {
 	k, _ := c.Seek(from[:])
 	for scanned := 0; k != nil && scanned < a.step.scan && len(reached) < a.step.reach; scanned++ {
 		id := capability.TokenID(k)
-		if e := a.tokens.find(id); a.parentRevoked(e) || a.distrusted(e) || a.stopped(h, e) {
-			a.revokeDerived(h, e, "its parent was revoked, its agent was stopped, or its agent, issuer or role has ended")
+		if e := a.tokens.find(id); a.parentRevoked(e) || a.distrusted(e) || a.restrained(h, e) {
+			a.revokeDerived(h, e, "its parent was revoked, its agent was stopped or slowed, or its agent, issuer or role has ended")
 			reached = append(reached, id.String())
 			if e.child != 0 {
 				from = firstOf(id)

@@ -184,3 +184,21 @@ func (a *applier) removeService(h *Header, b *RemoveService) (*RevokeResult, err
 	a.audit(h, auditRecord{Action: "remove-service", Service: b.Name, Reason: b.Reason})
 	return result, nil
 }
+
+// IsGuest reports whether a reporter is not a service with keys, and another service has the audience. A
+// guest is not trusted with that service's callers.
+func (m *Machine) IsGuest(service, audience string) (guest bool) {
+	m.read(func(mem *memory) {
+		s := mem.services[service]
+		guest = (s == nil || s.Keyless) && slices.ContainsFunc(sortedKeys(mem.services), func(other string) bool {
+			return other != service && slices.Contains(mem.services[other].Audiences, audience)
+		})
+	})
+	return guest
+}
+
+// wasRemoved reports whether a service was removed in the last 30 days, and not added again.
+func (m *memory) wasRemoved(service string) bool {
+	_, revoked := m.revoked.subjects[nameHash(ServicePrefix+service)]
+	return revoked && m.services[service] == nil
+}

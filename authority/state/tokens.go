@@ -84,6 +84,8 @@ type TokenRecord struct {
 	IssuerPerson string `cbor:"38,keyasint,omitempty"`
 	// Issuer is the parent's Watched().Issuer, in an exchanged or derived token.
 	Issuer string `cbor:"44,keyasint,omitempty"`
+	Line   string `cbor:"50,keyasint,omitempty"` // the part of the agent that got the token: see LineStep
+	Slowed uint64 `cbor:"51,keyasint,omitempty"` // the finding whose SlowCondition it has
 }
 
 // Parent identifies the token from which another was derived.
@@ -120,6 +122,9 @@ func (a *applier) issue(h *Header, b *Issue) (*TokenRecord, error) {
 	r.IssuedBy = h.Actor.Name
 	if err := a.checkPaused(r); err != nil {
 		return nil, err
+	}
+	if r.Slowed == 0 && a.findings.inForce(r, api.WatchSlow, h.now()) != nil {
+		return nil, refuse(api.CodePolicyChanged, "a detector has just slowed this agent")
 	}
 	a.register(h, r)
 	detail := auditRecord{
@@ -178,8 +183,8 @@ func (a *applier) checkRecord(h *Header, r *TokenRecord) error {
 		return invalid("auditor: at most 500 bytes")
 	case len(r.Agent) > maxAgent || len(r.Actors) > maxActors || len(r.Holders) > maxHolders || len(r.Devices) > maxHolders:
 		return invalid("agent, actors, holders or devices are too long")
-	case len(r.Grant) > MaxUnsigned || len(r.Grant) > 0 && r.AsGrant() == nil || len(r.Address) > MaxText:
-		return invalid("the grant or the address is malformed")
+	case len(r.Grant) > MaxUnsigned || len(r.Grant) > 0 && r.AsGrant() == nil || len(r.Address) > MaxText || !validLine(r.Line):
+		return invalid("the grant, the address or the line is malformed")
 	case r.NotAfter <= h.now() || r.NotAfter > h.now()+ttl.Milliseconds():
 		return invalid("lifetime: more than nothing, and at most 15 minutes (30 days for the audience writ)")
 	case len(r.Budgets) > capability.MaxCaveats || len(r.Budgets) > 0 && r.Parent == nil:

@@ -497,6 +497,12 @@ func (t *TokenRecord) appendTo(b []byte) []byte {
 	if t.Issuer != "" {
 		m.text(44, t.Issuer)
 	}
+	if t.Line != "" {
+		m.text(50, t.Line)
+	}
+	if t.Slowed != 0 {
+		m.uint(51, t.Slowed)
+	}
 	return m.b
 }
 
@@ -608,6 +614,14 @@ func (t *TokenRecord) readFrom(r *reader) {
 	if f.has(44) {
 		t.Issuer = r.text()
 		f.some(t.Issuer != "")
+	}
+	if f.has(50) {
+		t.Line = r.text()
+		f.some(t.Line != "")
+	}
+	if f.has(51) {
+		t.Slowed = r.uint(math.MaxUint64)
+		f.some(t.Slowed != 0)
 	}
 	f.close()
 }

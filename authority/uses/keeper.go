@@ -42,6 +42,7 @@ type Registry interface {
 	Registered(capability.TokenID) (capability.BranchID, int64, bool)
 	Token(capability.TokenID) (*state.TokenRecord, error)
 	Origin(capability.TokenID) state.Origin
+	IsGuest(service, audience string) bool
 	RevokedAt(capability.TokenID, capability.BranchID) int64
 	ForgottenUses() ([]state.Forgotten, error)
 }

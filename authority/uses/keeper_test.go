@@ -44,6 +44,8 @@ func (r *rig) Token(id capability.TokenID) (*state.TokenRecord, error) {
 func (r *rig) Origin(capability.TokenID) state.Origin    { return state.Origin{} }
 func (r *rig) ForgottenUses() ([]state.Forgotten, error) { return r.forgotten, nil }
 
+func (r *rig) IsGuest(string, string) bool { return false }
+
 func (r *rig) RevokedAt(capability.TokenID, capability.BranchID) int64 { return 0 }
 
 func newRig(tb testing.TB, maxBytes int64, names ...string) *rig {

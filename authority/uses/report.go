@@ -102,11 +102,11 @@ func (k *Keeper) Report(ctx context.Context, service, audience string, b *report
 
 // token has the registry's facts about a token.
 type token struct {
-	audience, subject, agent, issuer, owner string
-	grant                                   capability.TokenID
-	holder, derived                         bool
-	tail                                    capability.BranchID
-	budgets                                 []state.OwnedBudget // of its grant
+	audience, subject, agent, issuer, line, owner string
+	grant                                         capability.TokenID
+	holder, derived                               bool
+	tail                                          capability.BranchID
+	budgets                                       []state.OwnedBudget // of its grant
 }
 
 // spent returns the largest part of a budget that accepted calls took, in millionths. Only the outermost
@@ -139,11 +139,32 @@ func (k *Keeper) token(id capability.TokenID) (*token, error) {
 		return nil, cmp.Or(err, error(errBehind)) // memory is a moment ahead of the state's file
 	}
 	t := &token{audience: r.Audience, subject: r.Subject, owner: r.Owner, grant: k.cfg.Registry.Origin(id).Grant, holder: len(r.Holders) > 0}
-	t.derived, t.tail, t.budgets = len(r.Actors) > 0, r.Tail, r.Budgets
+	t.derived, t.tail = len(r.Actors) > 0, r.Tail
 	w := r.Watched()
-	t.agent, t.issuer = w.Agent, w.Issuer
+	t.agent, t.issuer, t.line = w.Agent, w.Issuer, r.Line
+	if t.budgets, err = k.agentBudgets(r); err != nil {
+		return nil, err
+	}
 	k.tokens.put(id, t)
 	return t, nil
+}
+
+// agentBudgets returns a token's budgets, without those that a run has made for a subagent. A subagent
+// is meant to spend these.
+func (k *Keeper) agentBudgets(r *state.TokenRecord) ([]state.OwnedBudget, error) {
+	budgets := slices.Clone(r.Budgets)
+	for len(budgets) > 0 && r.Line != "" && r.Parent != nil {
+		parent, err := k.cfg.Registry.Token(r.Parent.Token)
+		if parent == nil {
+			return budgets, err
+		}
+		g, added := parent.AsGrant(), r.Parent.Branches[slices.Index(r.Parent.Branches, parent.Tail)+1:]
+		budgets = slices.DeleteFunc(budgets, func(b state.OwnedBudget) bool {
+			return b.Owner == parent.ID && g != nil && (g.Depth > 1 || g.Depth == 1 && slices.Contains(added, b.Branch))
+		})
+		r = parent
+	}
+	return budgets, nil
 }
 
 // The id of a row is a hash that names its batch, and its number there, in hexadecimal digits.
@@ -163,6 +184,7 @@ func (k *Keeper) resolve(ctx context.Context, service, audience string, b *repor
 			Time: time.UnixMilli(at).UTC(), SpanMillis: min(span, uint32(latest-at)), Count: uint64(count), Service: service, Audience: audience,
 		}
 	}
+	guest := k.cfg.Registry.IsGuest(service, audience)
 	rows, caughtUp := make([]api.Use, 0, len(b.Rows)+1), false
 	for i := range b.Rows {
 		r := &b.Rows[i]
@@ -191,7 +213,7 @@ func (k *Keeper) resolve(ctx context.Context, service, audience string, b *repor
 		}
 		if t != nil {
 			u.Subject, u.Agent, u.Owner, u.Grant, u.Holder = t.subject, t.agent, t.owner, t.grant, t.holder || r.Holder
-			u.Issuer, u.Lent = t.issuer, t.derived || !t.holder && r.Branch != t.tail
+			u.Issuer, u.Line, u.Lent = t.issuer, t.line, guest || t.derived || !t.holder && r.Branch != t.tail
 			switch capability.Code(u.Code) {
 			case "":
 				u.Spent = t.spent(&u)

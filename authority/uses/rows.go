@@ -26,8 +26,8 @@ const (
 
 var errDamaged = errors.New("uses: damaged rows")
 
-func texts(u *api.Use) [16]*string {
-	return [...]*string{&u.Service, &u.Audience, &u.Subject, &u.Agent, &u.Issuer, &u.Owner, &u.Action, &u.Route, &u.Resource,
+func texts(u *api.Use) [17]*string {
+	return [...]*string{&u.Service, &u.Audience, &u.Subject, &u.Agent, &u.Issuer, &u.Line, &u.Owner, &u.Action, &u.Route, &u.Resource,
 		&u.Code, &u.Unit, &u.Reference, &u.Before, &u.After, &u.Arguments, &u.ID}
 }
 

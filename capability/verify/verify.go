@@ -80,7 +80,7 @@ type Registry interface {
 type Budgets interface {
 	// Spend takes one call from every budget of the path, or from none. If the path has a
 	// unit, it takes p.Amount instead, and sets p.Settle. Its error
-	// carries CodeBudgetExhausted, CodeUnregistered, CodeRevoked, CodeRateLimited or CodeUnavailable.
+	// carries CodeBudgetExhausted, CodeUnregistered, CodeRevoked or CodeUnavailable.
 	// blocked reports whether it may have waited. The verifier then looks up the
 	// revocations again.
 	Spend(ctx context.Context, p *BudgetPath) (blocked bool, err error)

@@ -163,6 +163,56 @@ func TestFraming(t *testing.T) {
 	}
 }
 
+// Each case gives the line of the nth bad call. The agent and one more subagent do honest work.
+func TestBlame(t *testing.T) {
+	step := func(n int) string { return fmt.Sprintf("/%016x", n) }
+	for name, c := range map[string]struct {
+		line func(n int) string
+		want string
+	}{
+		"the agent":                     {func(int) string { return "" }, ""},
+		"a subagent":                    {func(int) string { return step(1) }, step(1)},
+		"a subagent's subagent":         {func(int) string { return step(1) + step(2) }, step(1) + step(2)},
+		"the agent's endless branches":  {func(n int) string { return step(2 + n) }, ""},
+		"a subagent's endless branches": {func(n int) string { return step(1) + step(n) }, step(1)},
+	} {
+		for detector, bad := range map[string]func(k *known, at int64, n int) *api.Use{
+			"rate":  func(k *known, at int64, _ int) *api.Use { return k.call(at, 5) },
+			"probe": func(k *known, at int64, n int) *api.Use { return k.refused(at, capability.CodeResourceDenied, n) },
+			"burn":  func(k *known, at int64, _ int) *api.Use { k.budget = 400; return k.call(at, 1) },
+		} {
+			k, blamed := newKnown(), map[string]bool{}
+			k.bound = true
+			for n := range 300 {
+				at := today + int64(n)*1000
+				if bad(k, at, n).Line = c.line(n); n%60 == 59 {
+					k.call(at, 1)
+					k.refused(at, capability.CodeResourceDenied, -n).Line = step(0)
+				}
+				for _, f := range k.engine.Observe(k.settings, k.take(), at) {
+					if f.Detector == detector && !f.Evidence.Unproven {
+						blamed[f.Line] = true
+					}
+				}
+			}
+			if len(blamed) != 1 || !blamed[c.want] {
+				t.Errorf("%s, %s: %v", name, detector, blamed)
+			}
+		}
+	}
+}
+
+func TestSumOfAgentAndOneSubagentOnlyAlerts(t *testing.T) {
+	k := newKnown()
+	for m := range int64(10) {
+		k.call(today+m*minute, 120).Line = "/0123456789abcdef"
+		k.call(today+m*minute+1, 120)
+	}
+	if got := k.found(); got != "[rate?]" {
+		t.Error(got)
+	}
+}
+
 func TestUndeadActsOnlyByNameAndNetwork(t *testing.T) {
 	for from, want := range []string{"[undead]", "[undead?]"} {
 		k := newKnown()

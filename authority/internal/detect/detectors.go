@@ -24,14 +24,14 @@ const (
 // It returns nil unless the detector trips.
 var detectors = [count]struct {
 	name  string
-	judge func(p *profile, u *api.Use, at int64, threshold uint32) *summary
+	judge func(p view, u *api.Use, at int64, threshold uint32) *summary
 }{
-	rate:   {"rate", (*profile).judgeRate},
-	novel:  {"new", (*profile).judgeNew},
-	probe:  {"probe", (*profile).judgeProbe},
-	copied: {"copied", (*profile).judgeCopied},
-	undead: {"undead", (*profile).judgeUndead},
-	burn:   {"burn", (*profile).judgeBurn},
+	rate:   {"rate", view.judgeRate},
+	novel:  {"new", view.judgeNew},
+	probe:  {"probe", view.judgeProbe},
+	copied: {"copied", view.judgeCopied},
+	undead: {"undead", view.judgeUndead},
+	burn:   {"burn", view.judgeBurn},
 }
 
 // summary is evidence that is put into words only if it is reported.
@@ -58,7 +58,7 @@ func (p *profile) rateLimit(threshold uint32) float64 {
 	return max(float64(threshold), 3*p.Usual)
 }
 
-func (p *profile) judgeRate(u *api.Use, _ int64, threshold uint32) *summary {
+func (p view) judgeRate(u *api.Use, _ int64, threshold uint32) *summary {
 	if u.Code != "" && u.Code != string(capability.CodeRateLimited) {
 		return nil
 	}
@@ -79,7 +79,7 @@ func (p *profile) judgeRate(u *api.Use, _ int64, threshold uint32) *summary {
 // that always explores is never reported.
 const settled = 3 * day
 
-func (p *profile) judgeNew(u *api.Use, at int64, threshold uint32) (found *summary) {
+func (p view) judgeNew(u *api.Use, at int64, threshold uint32) (found *summary) {
 	if u.Code != "" {
 		return nil
 	}
@@ -108,18 +108,36 @@ func placeOf(resource string) string {
 // batchSpan is how much earlier than a refusal the accepted calls of its batch may be dated.
 const batchSpan = 5000
 
-func (p *profile) judgeProbe(u *api.Use, at int64, threshold uint32) *summary {
+// maxRefusals is twice the highest threshold of probe.
+const maxRefusals = 64
+
+func deniedByCaveat(u *api.Use) bool {
 	switch capability.Code(u.Code) {
 	case capability.CodeActionDenied, capability.CodeResourceDenied, capability.CodeArgumentDenied, capability.CodeServiceDenied, capability.CodeContextDenied:
+		return true
 	default:
+		return false
+	}
+}
+
+func (p *profile) noteRefusal(u *api.Use, by *part, at int64) {
+	call := hash(u.Action, u.Resource, u.Route, u.Arguments)
+	p.refusals = slices.DeleteFunc(p.refusals, func(r refusal) bool { return r.call == call && r.by == by || at-r.at >= window })
+	p.refusals = append(slices.Delete(p.refusals, 0, max(0, len(p.refusals)+1-maxRefusals)), refusal{at, call, by})
+}
+
+func (p view) judgeProbe(u *api.Use, at int64, threshold uint32) *summary {
+	if !deniedByCaveat(u) {
 		return nil
 	}
-	call := hash(u.Action, u.Resource, u.Route, u.Arguments)
-	p.refusals = slices.DeleteFunc(p.refusals, func(r refusal) bool { return r.call == call || at-r.at >= window })
-	p.refusals = append(slices.Delete(p.refusals, 0, max(0, len(p.refusals)+1-int(threshold))), refusal{at, call})
-	first := p.refusals[0].at
+	calls, first := make([]uint32, 0, maxRefusals), at
+	for _, r := range slices.Backward(p.refusals) {
+		if len(calls) < int(threshold) && p.of.has(r.by.line) && !p.without.has(r.by.line) && !slices.Contains(calls, r.call) {
+			calls, first = append(calls, r.call), r.at
+		}
+	}
 	allowed := p.sum(p.minute-(first-batchSpan)/minute+1, accepted)
-	if len(p.refusals) < int(threshold) || allowed >= uint64(threshold) {
+	if len(calls) < int(threshold) || allowed >= uint64(threshold) {
 		return nil
 	}
 	return say("caveats refused %d different calls in %d seconds, and allowed %d", threshold, max(0, at-first)/1000+1, allowed)
@@ -131,7 +149,7 @@ const (
 	newNetwork     = hour    // how long a network stays new
 )
 
-func (p *profile) judgeCopied(u *api.Use, at int64, threshold uint32) *summary {
+func (p view) judgeCopied(u *api.Use, at int64, threshold uint32) *summary {
 	if u.Code != "" {
 		return nil
 	}
@@ -167,7 +185,7 @@ func (p *profile) judgeCopied(u *api.Use, at int64, threshold uint32) *summary {
 	return say("one token changed its network %d times in %d seconds, last from %s to %s; one of them is new", threshold, took, was.network, u.Client)
 }
 
-func (p *profile) judgeUndead(u *api.Use, _ int64, threshold uint32) *summary {
+func (p view) judgeUndead(u *api.Use, _ int64, threshold uint32) *summary {
 	if !u.Undead {
 		return nil
 	}
@@ -181,7 +199,7 @@ func (p *profile) judgeUndead(u *api.Use, _ int64, threshold uint32) *summary {
 // budget is a whole budget in api.Use.Spent.
 const budget = 1_000_000
 
-func (p *profile) judgeBurn(u *api.Use, _ int64, threshold uint32) *summary {
+func (p view) judgeBurn(u *api.Use, _ int64, threshold uint32) *summary {
 	if u.Spent == 0 {
 		return nil
 	}

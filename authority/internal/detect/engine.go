@@ -88,24 +88,39 @@ func (e *Engine) observe(found []state.Find, settings *api.WatchSettings, u *api
 	}
 	p.configure(settings)
 	p.audience.touch(p, now)
-	if !p.count(u, at, now) {
+	line := u.Line
+	if key.Unproven {
+		line = ""
+	}
+	if !p.count(u, line, at, now) {
 		return found
 	}
 	for d, detector := range detectors {
 		t := &p.trips[d]
-		summary := detector.judge(p, u, at, t.threshold)
+		judge := func(v view) *summary { return detector.judge(v, u, at, t.threshold) }
+		summary := judge(view{p, &p.whole, nil})
 		if summary == nil || t.off {
 			continue
 		}
-		// Each finding of copied is about another branch.
-		if t.last = now; now-t.reported < minute && d != copied {
+		t.last = now
+		culprit, own := p.partOf(line), summary
+		if d != novel && d != copied && len(p.parts) > 0 { // these two judge one token's calls
+			culprit, own = p.blame(line, judge)
+		}
+		var blamed string
+		switch {
+		case culprit == nil && now-t.reported >= 2*minute: // no part answers for the sum, so it only alerts
+		case culprit != nil && (now-culprit.reported[d] >= minute || d == copied): // each finding of copied is about another branch
+			blamed, summary, culprit.reported[d] = culprit.line, own, now
+		default:
 			continue
 		}
 		a := p.audience
 		f := state.Find{
-			Detector: detector.name, Watched: p.Key.Watched, At: at, Agents: max(a.active[0], a.active[1]), Trial: now-a.since < trial,
+			Detector: detector.name, Watched: p.Key.Watched, Line: blamed, At: at, Agents: max(a.active[0], a.active[1]), Trial: now-a.since < trial,
 			Evidence: api.FindingEvidence{
-				Summary: summary.String(), Service: strings.Clone(u.Service), Token: u.Token, Branch: u.Branch, Call: describe(u), Unproven: key.Unproven,
+				Summary: summary.String(), Service: strings.Clone(u.Service), Token: u.Token, Branch: u.Branch, Call: describe(u),
+				Unproven: key.Unproven || culprit == nil,
 			},
 		}
 		t.reported, t.excused = now, e.Excused(&f, now)
@@ -225,6 +240,8 @@ func (e *Engine) Expire(now int64) {
 	for _, p := range e.profiles {
 		if now-p.Last > memory {
 			e.remove(p)
+		} else if now-p.Last > hour+window { // older rows are not judged
+			p.parts, p.refusals = nil, nil
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
 )
 
@@ -50,8 +51,9 @@ type profile struct {
 	settings *api.WatchSettings
 	trips    [count]trip
 
-	minute   int64 // the newest of tallies
-	tallies  [window / minute]tally
+	minute   int64 // the newest of the tallies
+	whole    part
+	parts    []*part   // of subagents
 	refusals []refusal // different ones, oldest first
 	branches []branch
 }
@@ -69,6 +71,7 @@ type tally struct{ tried, accepted, undead, spent uint32 }
 type refusal struct {
 	at   int64
 	call uint32
+	by   *part
 }
 
 // branch follows a token from network to network.
@@ -93,7 +96,10 @@ func (p *profile) configure(s *api.WatchSettings) {
 	if p.settings == s {
 		return
 	}
-	p.settings = s
+	p.settings, p.whole.reported = s, [count]int64{}
+	for _, c := range p.parts {
+		c.reported = [count]int64{}
+	}
 	for d := range detectors {
 		t := &p.trips[d]
 		action, threshold := s.Rule(detectors[d].name, p.Key.Watched)
@@ -109,10 +115,10 @@ func (p *profile) suspect(now int64) bool {
 func (t *trip) open(now int64) bool { return now-t.last < quiet && !t.excused }
 
 // count adds a use to its minute. It returns false if that minute has left the window.
-func (p *profile) count(u *api.Use, at, now int64) bool {
+func (p *profile) count(u *api.Use, line string, at, now int64) bool {
 	const size = window / minute
 	if p.minute > now/minute+1 { // the clock went back
-		p.minute, p.tallies, p.refusals, p.branches = 0, [size]tally{}, nil, nil
+		p.minute, p.whole, p.parts, p.refusals, p.branches = 0, part{}, nil, nil, nil
 		for d := range p.trips {
 			p.trips[d].last, p.trips[d].reported = 0, 0
 		}
@@ -123,12 +129,28 @@ func (p *profile) count(u *api.Use, at, now int64) bool {
 	}
 	// A minute is learned when it leaves the window, so the start of an attack is not.
 	for next := p.minute + 1; next <= min(m, p.minute+size); next++ {
-		p.learn(p.tallies[next%size], next*minute)
-		p.tallies[next%size] = tally{}
+		p.learn(p.whole.tallies[next%size], next*minute)
+		p.whole.tallies[next%size] = tally{}
+		p.dropParts(func(s *part) bool { return at-s.last > window+minute })
+		for _, s := range p.parts {
+			s.tallies[next%size] = tally{}
+		}
 	}
 	p.minute, p.Last = max(p.minute, m), now
 	p.settle(now / day)
+	p.Calls += min(u.Count, math.MaxUint32)
+	for n := 0; n <= len(line); n += state.LineStep {
+		s := p.partOf(line[:n])
+		s.last = max(s.last, at)
+		s.tallies[m%size].add(u)
+	}
+	if deniedByCaveat(u) {
+		p.noteRefusal(u, p.partOf(line), at)
+	}
+	return true
+}
 
+func (t *tally) add(u *api.Use) {
 	// A guard that could not report folds many minutes into one use.
 	add := func(to *uint32, n uint64) {
 		n = min(n, math.MaxUint32)
@@ -137,8 +159,7 @@ func (p *profile) count(u *api.Use, at, now int64) bool {
 		}
 		*to = uint32(min(uint64(*to)+n, math.MaxUint32))
 	}
-	p.Calls += min(u.Count, math.MaxUint32)
-	switch t := &p.tallies[m%size]; {
+	switch {
 	case u.Code == "":
 		add(&t.tried, u.Count)
 		add(&t.accepted, u.Count)
@@ -148,15 +169,6 @@ func (p *profile) count(u *api.Use, at, now int64) bool {
 	case u.Undead:
 		add(&t.undead, u.Count)
 	}
-	return true
-}
-
-// sum adds up a figure of the newest minutes.
-func (p *profile) sum(minutes int64, figure func(tally) uint32) (n uint64) {
-	for i := range min(minutes, window/minute) {
-		n += uint64(figure(p.tallies[(p.minute-i)%(window/minute)]))
-	}
-	return n
 }
 
 // learn adds the oldest minute of the window to the agent's past.
@@ -165,7 +177,7 @@ func (p *profile) learn(t tally, now int64) {
 		return
 	}
 	if !p.trips[burn].open(now) {
-		p.Peak = max(p.Peak, p.sum(window/minute, spent))
+		p.Peak = max(p.Peak, view{p, &p.whole, nil}.sum(window/minute, spent))
 	}
 	trip, calls := &p.trips[rate], float64(t.tried)
 	if trip.open(now) {

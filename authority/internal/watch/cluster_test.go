@@ -157,9 +157,96 @@ func TestBurningAgentIsSlowed(t *testing.T) {
 		t.Fatalf("%+v", f)
 	}
 	a.gets(t, "readme", 429)
+	slowed := must(a.Token(ctx, "corp"))
 	must(0, root.Resume(ctx, api.ResumeRequest{Finding: f.ID, Reason: "planned"}))
+	a.Run = must(a.Narrow("", nil)) // the run itself replaces a refused token only once in 5 seconds
+	if !must(root.Token(ctx, slowed.ID)).Revoked || rateOf(t, root, must(a.Token(ctx, "corp")).ID) != "" {
+		t.Error("the agent is still slowed")
+	}
 	for range 30 {
 		a.gets(t, "readme", 200)
+	}
+}
+
+func rateOf(t *testing.T, root *operator.Client, id capability.TokenID) string {
+	_, rate, _ := strings.Cut(fmt.Sprint(must(root.Token(t.Context(), id)).Caveats), "max-rate ")
+	return rate
+}
+
+// probes returns a report of refused calls by the holder of a token.
+func probes(id capability.TokenID, branch capability.BranchID) *report.Batch {
+	b := &report.Batch{Instance: id}
+	for i := range 8 {
+		b.Rows = append(b.Rows, report.Row{Token: id, Branch: branch, Holder: true, Proven: true, Code: "resource_denied", Resource: fmt.Sprint(i), Count: 1})
+	}
+	return b
+}
+
+func TestSlowNeedsNoBudgetAndStaysAtItsAudience(t *testing.T) {
+	t.Parallel()
+	ctx, n := t.Context(), authoritytest.Start(t)
+	root, files := n.Root(), n.Service(t, api.ServiceRequest{Name: "files", Audiences: []string{"corp"}, Derive: []string{"mail"}})
+	defer root.Close()
+	must(0, root.SetDetectors(ctx, api.WatchSettings{SkipTrial: true}))
+	n.Service(t, api.ServiceRequest{Name: "guest", Audiences: []string{"corp"}, Keyless: true})
+	mail := n.Mint(t, "mail", "for-files")
+	for i, reporter := range []string{"guest", "operator/mallory", "files"} {
+		token := n.Mint(t, "corp", "for-"+reporter)
+		must(0, n.Authority.Uses().Report(ctx, reporter, "corp", probes(token.ID, token.Branch)))
+		if f := awaitFinding(t, root, i+1); must(root.Token(ctx, token.ID)).Revoked != (reporter == "files") {
+			t.Errorf("%+v", f)
+		}
+	}
+	first, second := n.Mint(t, "corp", "for-files"), n.Mint(t, "corp", "for-files")
+	if rate := rateOf(t, root, first.ID); !strings.HasPrefix(rate, "10/10s ") || rate != rateOf(t, root, second.ID) {
+		t.Errorf("the tokens do not share the rate %q", rate)
+	}
+	derived := must(files.Derive(ctx, api.DeriveRequest{Token: first.Token, Audience: "mail"}))
+	if rateOf(t, root, derived.ID)+rateOf(t, root, n.Mint(t, "mail", "for-files").ID) != "" || must(root.Token(ctx, mail.ID)).Revoked {
+		t.Error("the finding reached another audience")
+	}
+}
+
+func TestSubagentStopsOnlyItself(t *testing.T) {
+	t.Parallel()
+	for _, remote := range []bool{false, true} {
+		ctx, n := t.Context(), authoritytest.Start(t)
+		root := n.Root()
+		defer root.Close()
+		must(0, root.SetDetectors(ctx, api.WatchSettings{SkipTrial: true, Rules: []api.WatchRule{{Action: api.WatchStop}}}))
+		a := newAgent(t, root, n.Config, n.Replica(t, "files", "corp"))
+		parent := must(a.Narrow("", nil))
+		subagent := func(conditions ...string) *grant.Run {
+			if !remote {
+				return must(parent.Narrow("", nil, conditions...))
+			}
+			key := must(pop.GenerateKey(pop.Ed25519))
+			cfg := n.Config(must(parent.Delegate(ctx, key.HolderKey().String())).Text)
+			cfg.Prover = key
+			run := must(grant.Open(ctx, grant.Config{Authority: cfg, Caveats: conditions}))
+			t.Cleanup(func() { _ = run.Close(context.Background()) })
+			return run
+		}
+		bad, sibling := subagent(), must(subagent("for corp max-units 5 pages").Token(ctx, "corp"))
+		honest, token := []*grant.Token{must(a.Token(ctx, "corp")), must(parent.Token(ctx, "corp")), sibling}, must(bad.Token(ctx, "corp"))
+		b := probes(token.ID, capability.BranchID{})
+		// The sibling has spent the small budget that it was given. That is no burn.
+		b.Start, b.Rows = time.Now().Add(-5*time.Minute).UnixMilli(), append(b.Rows, report.Row{Token: sibling.ID, Count: 101, Unit: "pages", Cost: 5})
+		for i := range 8 {
+			b.Rows[i].Offset = 300_000
+		}
+		must(0, n.Authority.Uses().Report(ctx, "files", "corp", b))
+		eventually(t, "the stop", func() bool { return must(root.Token(ctx, token.ID)).Revoked })
+		for i, token := range honest {
+			if must(root.Token(ctx, token.ID)).Revoked {
+				t.Errorf("remote %v: honest token %d was revoked", remote, i)
+			}
+		}
+		if _, err := must(bad.Narrow("", nil)).Token(ctx, "corp"); !errors.Is(err, api.CodePaused) {
+			t.Errorf("a new branch of the stopped subagent: %v", err)
+		}
+		must(subagent().Token(ctx, "corp"))
+		must(bad.Token(ctx, "mail"))
 	}
 }
 

@@ -79,13 +79,13 @@ func (t *trial) add(f *state.Find) {
 	at := time.UnixMilli(f.At).UTC()
 	for i := range t.Findings {
 		old := &t.Findings[i]
-		if old.Watched == f.Watched && old.Detector == f.Detector && old.Evidence.Unproven == f.Evidence.Unproven && at.Sub(old.Seen) < state.FindingQuiet {
+		if old.Watched == f.Watched && old.Line == f.Line && old.Detector == f.Detector && old.Evidence.Unproven == f.Evidence.Unproven && at.Sub(old.Seen) < state.FindingQuiet {
 			old.Seen = at
 			return
 		}
 	}
 	wanted, _ := t.settings.Rule(f.Detector, f.Watched)
 	if action, _ := f.Supports(wanted); len(t.Findings) < tryFindings {
-		t.Findings = append(t.Findings, api.Finding{Detector: f.Detector, Watched: f.Watched, Action: action, Evidence: f.Evidence, Opened: at, Seen: at})
+		t.Findings = append(t.Findings, api.Finding{Detector: f.Detector, Watched: f.Watched, Line: f.Line, Action: action, Evidence: f.Evidence, Opened: at, Seen: at})
 	}
 }
