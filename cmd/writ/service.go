@@ -3,8 +3,10 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -12,6 +14,7 @@ import (
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/client"
 	"github.com/writ-dev/writ/authority/operator"
+	"github.com/writ-dev/writ/capability"
 )
 
 func newService(a *app) *cobra.Command {
@@ -92,22 +95,82 @@ func (a *app) printServices(p *printer, list *api.ServiceList) {
 
 func newServiceRemove(a *app) *cobra.Command {
 	var conn connection
+	var compromised bool
 	cmd := &cobra.Command{
 		Use:   "remove NAME",
 		Short: "remove a service and revoke its credentials",
 		Long: `Remove a service and revoke its credentials. It keeps its keys: if it is not trusted any
-more, rekey its audiences (writ keys rekey).`,
+more, rekey its audiences (writ keys rekey).
+
+A service can make up the calls that detectors judge. --compromised lets every
+slowed or stopped agent at its audiences go on, as writ watch resume does.`,
 		Example: `  writ service add mail --audience corp > secret
   writ service remove mail`,
 		Args: exactArguments("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return ask(a, cmd, &conn, func(ctx context.Context, c *operator.Client) (map[string]string, error) {
-				return map[string]string{"removed": args[0]}, c.RemoveService(ctx, args[0])
-			}, func(p *printer, _ map[string]string) { p.line("removed %s", args[0]) })
+			return ask(a, cmd, &conn, func(ctx context.Context, c *operator.Client) (*removedService, error) {
+				r := &removedService{Removed: args[0]}
+				if compromised {
+					return r, r.removeCompromised(ctx, c)
+				}
+				return r, c.RemoveService(ctx, r.Removed)
+			}, func(p *printer, r *removedService) {
+				p.line("removed %s", r.Removed)
+				for _, id := range r.Resumed {
+					p.line("resumed finding %d", id)
+				}
+			})
 		},
 	}
+	cmd.Flags().BoolVar(&compromised, "compromised", false, "also undo the detectors' acts at its audiences")
 	conn.add(cmd)
 	return cmd
+}
+
+type removedService struct {
+	Removed string   `json:"removed"`
+	Resumed []uint64 `json:"resumed,omitempty"`
+}
+
+// removeCompromised removes the service, even if the caller may not answer findings. It resumes the
+// findings that name other services too: the liar may have reported all calls but the last.
+func (r *removedService) removeCompromised(ctx context.Context, c *operator.Client) error {
+	list, err := c.Services(ctx)
+	if err := c.RemoveService(ctx, r.Removed); err != nil {
+		return err
+	}
+	for i := 0; err == nil && i < len(list.Services); i++ {
+		if s := list.Services[i]; s.Name == r.Removed {
+			err = r.resumeAt(ctx, c, s.Audiences)
+		}
+	}
+	if err != nil {
+		return &failure{
+			Code: string(capability.CodeOf(err)), Message: fmt.Sprintf("the service is removed, but findings may still be open: %v", err),
+			Hint: "see writ watch list --open, and use writ watch resume",
+		}
+	}
+	return nil
+}
+
+func (r *removedService) resumeAt(ctx context.Context, c *operator.Client, audiences []string) error {
+	for q := (api.FindingQuery{}); ; {
+		page, err := c.Findings(ctx, q)
+		if err != nil {
+			return err
+		}
+		for _, f := range page.Findings {
+			if slices.Contains(audiences, f.Audience) && (f.Action == api.WatchSlow || f.Action == api.WatchStop) {
+				if err := c.Resume(ctx, api.ResumeRequest{Finding: f.ID, Reason: "the service " + r.Removed + " was compromised"}); err != nil {
+					return err
+				}
+				r.Resumed = append(r.Resumed, f.ID)
+			}
+		}
+		if q.Before = page.Next; page.Next == 0 {
+			return nil
+		}
+	}
 }
 
 func newServiceJoin(a *app) *cobra.Command {
