@@ -30,7 +30,7 @@ func (a *Authority) Admit(ctx context.Context, req *trust.Request) (*api.TokenRe
 	if err != nil {
 		return nil, err
 	}
-	if err := a.allowances.Admit(m.record.Subject, m.size()); err != nil {
+	if m.payer, err = a.allowances.Admit(&m.record, m.size()); err != nil {
 		return nil, err
 	}
 	t, err := a.register(ctx, propose.LaneIssue, c, m)
@@ -110,6 +110,7 @@ func (a *Authority) setAdmission(m *minting, req *trust.Request, o *trust.Offer)
 	if ad.Aliases = state.Aliases(id.Issuer, id.Names()...); ad.Aliases != nil {
 		ad.SignedIn = cmp.Or(id.AuthTime, id.Issued, a.now()/1000)
 	}
+	ad.Operator = req.Kind == trust.Session && a.Trust().Operates(id)
 	if shown != (trust.Evidence{}) {
 		ad.Shown = []state.Shown{{Subject: id.Subject, Issued: shown.Issued.UnixMilli()}}
 	}

@@ -175,14 +175,14 @@ func (a approvalNode) Judge(ctx context.Context, token capability.TokenID, condi
 	return a.judgeDischarge(ctx, token, condition, policy.FlowApproval, policy.Evidence{Approved: []string{group}}, ttl, nil)
 }
 
-// Charge implements approvals.Node.
-func (a approvalNode) Charge(token capability.TokenID, size int) error {
-	return a.allowances.Approval(token, size)
-}
-
 // Propose implements approvals.Node.
-func (a approvalNode) Propose(ctx context.Context, h state.Header, body any) (any, error) {
+func (a approvalNode) Propose(ctx context.Context, h state.Header, body any, cost int) (_ any, err error) {
 	change := &propose.Change{Lane: propose.LaneIssue, Header: h, Body: body}
+	if cost > 0 {
+		if change.Payer, err = a.allowances.Approval(h.Actor.Token, cost); err != nil {
+			return nil, err
+		}
+	}
 	if state.Revokes(h.Kind) {
 		change.Lane = propose.LaneRevoke
 	}

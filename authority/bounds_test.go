@@ -178,3 +178,22 @@ func TestFullRegistry(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestNewPayersBringAnIssuerNoNewBranches(t *testing.T) {
+	cfg := testConfig(t)
+	cfg.Boot = func() int64 { return 1e9 }
+	a, root := openNode(t, cfg)
+	branches := -1
+	for range 66 {
+		issued, err := a.Issue(t.Context(), Call{Caller: root}, issueRequest())
+		if err != nil {
+			t.Fatal(err)
+		}
+		for branches = -1; err == nil && branches < 2000; branches++ {
+			_, err = a.allowances.RevokeBranch(&capability.Identifier{ID: issued.ID}, 0)
+		}
+	}
+	if branches != 0 {
+		t.Errorf("the last token brought %d branches", branches)
+	}
+}

@@ -153,7 +153,7 @@ func (a *Authority) exchange(ctx context.Context, c Call, from netip.Addr, req *
 	if err := a.machine.CheckPaused(&m.record); err != nil {
 		return nil, serviceError(err)
 	}
-	if err := a.allowances.Exchange(c.Token, m.size()); err != nil {
+	if m.payer, err = a.allowances.Exchange(c.Token, m.size()); err != nil {
 		return nil, err
 	}
 	if from.IsValid() {

@@ -44,6 +44,7 @@ type minting struct {
 	caveats []minter.Caveat
 	devices []capability.DeviceID // devices in the caveats
 	random  [10]byte              // of the token id
+	payer   capability.TokenID    // see propose.Change.Payer
 
 	input    policy.Input    // the facts for the policy that the record does not have
 	identity *trust.Identity // of the subject, if it is a person or a workload
@@ -192,6 +193,7 @@ func (a *Authority) registerJudged(ctx context.Context, l propose.Lane, c Call, 
 	m.record.Slowed = a.machine.SlowedBy(&asIssued, a.now())
 	value, err := a.proposer.Propose(ctx, &propose.Change{
 		Lane:   l,
+		Payer:  m.payer,
 		Header: header(cmp.Or(m.kind, state.KindIssue), c),
 		Compose: func(at propose.Time) (any, error) {
 			r, words, err := a.mint(m, at)

@@ -38,9 +38,6 @@ func (a *Authority) Lease(ctx context.Context, c Call, req *api.LeaseRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	if err := a.allowances.Lease(body); err != nil {
-		return nil, err
-	}
 	r, err := a.lease(ctx, c, body)
 	if err != nil {
 		return nil, err

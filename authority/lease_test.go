@@ -235,7 +235,7 @@ func TestLeasesHaveARate(t *testing.T) {
 	files, greedy := service("files"), branch()
 	body, err := a.prepareLease(files, greedy)
 	for i := 1; err == nil && i < 32_768; i++ {
-		err = a.allowances.Lease(body)
+		_, err = a.allowances.Lease(body)
 	}
 	for i, c := range []struct {
 		by   Call

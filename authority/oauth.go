@@ -61,7 +61,8 @@ func (a *Authority) Redeem(ctx context.Context, subject string, code capability.
 		}
 		// With the same body, the state would take a second call for a retry.
 		c.Request = code
-		if err := errors.Join(a.random(c.Body[:]), a.allowances.Admit(m.record.Subject, m.size())); err != nil {
+		m.payer, err = a.allowances.Admit(&m.record, m.size())
+		if err := errors.Join(err, a.random(c.Body[:])); err != nil {
 			return nil, err
 		}
 		if t, err := a.register(ctx, propose.LaneIssue, c, m); !errors.Is(err, api.CodeConflict) {
@@ -150,7 +151,7 @@ func (a *Authority) EndGrant(ctx context.Context, grant capability.TokenID, reas
 	case a.machine.IsRevoked(grant, nil):
 		_, err = a.reachRest(ctx, &state.RevokeResult{More: a.machine.Reaching()})
 	default:
-		_, err = a.revoke(ctx, system(), revocation.Revocation{Kind: revocation.Token, Token: grant, Reason: reason})
+		_, err = a.revokePaid(ctx, system(), revocation.Revocation{Kind: revocation.Token, Token: grant, Reason: reason}, grant)
 	}
 	return err
 }

@@ -437,7 +437,7 @@ func (a *Authority) start(ctx context.Context) error {
 
 // proposing returns the configuration of the node's proposer.
 func (a *Authority) proposing() propose.Config {
-	return propose.Config{Log: a.store.Propose, State: a.machine, Clock: a.cfg.Clock, Free: a.cfg.Free, May: a.mayPropose, Explain: serviceError}
+	return propose.Config{Log: a.store.Propose, State: a.machine, Clock: a.cfg.Clock, Free: a.cfg.Free, May: a.mayPropose, Share: a.ShareName, Explain: serviceError}
 }
 
 // Close stops the node. It is idempotent.

@@ -62,6 +62,10 @@ func (r *recalls) due(open []state.OpenLease) (ask []state.OpenLease, coming boo
 // lease grants a lease. If the remaining calls are leased to others, it asks them for some and
 // waits briefly.
 func (a *Authority) lease(ctx context.Context, c Call, body *state.Lease) (*state.LeaseResult, error) {
+	payer, err := a.allowances.Lease(body)
+	if err != nil {
+		return nil, err
+	}
 	waiting, cancel := context.WithTimeout(ctx, recallWait)
 	defer cancel()
 	for {
@@ -70,6 +74,7 @@ func (a *Authority) lease(ctx context.Context, c Call, body *state.Lease) (*stat
 			Lane:   propose.LaneLease,
 			Header: header(state.KindLease, c),
 			Body:   body,
+			Payer:  payer,
 		})
 		if err == nil {
 			return value.(*state.LeaseResult), nil

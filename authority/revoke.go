@@ -21,6 +21,9 @@ func (a *Authority) Revoke(ctx context.Context, c Call, req *revocation.Revocati
 	if req.Expires != 0 {
 		return nil, invalid("expires: the authority sets it")
 	}
+	if req.Kind == revocation.Token && req.Token == c.Token && a.machine.OnlyHolds(c.Token) { // a person signs out
+		return a.revokePaid(ctx, c, *req, c.Token)
+	}
 	resp, err := a.revoke(ctx, c, *req)
 	if err != nil || req.Kind != revocation.Epoch {
 		return resp, err
@@ -104,8 +107,14 @@ func (u *unseen) may(operator string, now time.Time) bool {
 	return l.AllowN(now, 1)
 }
 
+// revoke is for an operator whose permission has cleared, and for the node's own reasons.
 func (a *Authority) revoke(ctx context.Context, c Call, body revocation.Revocation) (*api.RevokeResponse, error) {
+	return a.revokePaid(ctx, c, body, capability.TokenID{})
+}
+
+func (a *Authority) revokePaid(ctx context.Context, c Call, body revocation.Revocation, payer capability.TokenID) (*api.RevokeResponse, error) {
 	value, err := a.proposer.Propose(ctx, &propose.Change{
+		Payer:  payer,
 		Lane:   propose.LaneRevoke,
 		Header: header(state.KindRevoke, c),
 		Cutoff: slices.Contains([]revocation.Kind{revocation.Subject, revocation.Audience, revocation.Device}, body.Kind),
@@ -195,8 +204,9 @@ func (a *Authority) RevokeSelf(ctx context.Context, c Call, permitted bool, req 
 	if body.Branch == record.Tail {
 		body.Kind, body.Branch = revocation.Token, capability.BranchID{}
 	}
-	if a.machine.IsRevoked(id.ID, branches) && !a.machine.Reaching() {
-		return revokeResponse(&body, &state.RevokeResult{Index: a.machine.Through()}), nil
+	if a.machine.IsRevoked(id.ID, branches) {
+		reached, err := a.reachRest(ctx, &state.RevokeResult{More: a.machine.ReachingBelow(id.ID)})
+		return revokeResponse(&body, &state.RevokeResult{Index: a.machine.Through(), Reached: reached}), err
 	}
 	// A command that the state refuses is written to the log too, and uses none of the holder's places.
 	if err := state.CheckRevoke(&body); err != nil {
@@ -205,13 +215,14 @@ func (a *Authority) RevokeSelf(ctx context.Context, c Call, permitted bool, req 
 	if !permitted {
 		c.Request = capability.TokenID{} // a used id would be refused; a retry finds the token revoked
 	}
-	if c.Token == id.ID && record.AsGrant() != nil && a.proposer.Space() < propose.SpaceAll { // the reserve is for operators
-		return nil, &api.Error{Code: api.CodeDiskFull, Detail: "the authority is short of disk space; nothing was done", Hint: "an operator can still revoke the grant"}
+	if permitted && (body.Kind == revocation.Token || a.mayRevokeMore(c, body.Kind)) {
+		return a.revoke(ctx, c, body)
 	}
-	if body.Kind == revocation.Branch && (!permitted || !a.mayRevokeMore(c, body.Kind)) {
+	payer := id.ID // a token ends once, so its issue has paid for its end
+	if body.Kind == revocation.Branch {
 		err := a.machine.MayRevokeBranch(id.ID, branches)
-		if err == nil && !a.allowances.RevokeBranch(id.ID, len(in.Caveats)-id.Issued) {
-			err = api.CodeBranches
+		if err == nil {
+			payer, err = a.allowances.RevokeBranch(id, len(in.Caveats)-id.Issued)
 		}
 		if err != nil {
 			return nil, &api.Error{
@@ -220,7 +231,7 @@ func (a *Authority) RevokeSelf(ctx context.Context, c Call, permitted bool, req 
 			}
 		}
 	}
-	return a.revoke(ctx, c, body)
+	return a.revokePaid(ctx, c, body, payer)
 }
 
 // TokenIdentity verifies the MAC chain of a token and returns its identifier, for a caller that

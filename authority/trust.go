@@ -31,7 +31,7 @@ func (a *Authority) Trust() *trust.File {
 	}
 	f, err := trust.Parse([]byte(record.Text))
 	if a.report("reading the trust file", err); err != nil || record.Suspended {
-		f = new(trust.File)
+		f = trust.Suspended
 	}
 	a.trust.Store(&parsedTrust{record, f})
 	return f

@@ -236,10 +236,7 @@ func (d *Desk) store(ctx context.Context, q *request, ask *state.AskApproval) (*
 		}
 		return nil, err
 	}
-	if err := d.node.Charge(q.Record.ID, commandCost+len(ask.Details)); err != nil {
-		return nil, err
-	}
-	r, err := d.node.Propose(ctx, state.Header{Kind: state.KindAskApproval, Actor: q.Actor}, ask)
+	r, err := d.node.Propose(ctx, state.Header{Kind: state.KindAskApproval, Actor: q.Actor}, ask, commandCost+len(ask.Details))
 	if err != nil {
 		return nil, err
 	}

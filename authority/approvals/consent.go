@@ -60,7 +60,7 @@ func mayApply(c approval.Condition, actions []string) bool {
 func (d *Desk) Attach(ctx context.Context, ids []capability.TokenID, grant capability.TokenID) error {
 	for _, id := range ids {
 		h := state.Header{Kind: state.KindAttachApproval, Actor: state.Actor{Name: state.SystemActor}}
-		if _, err := d.node.Propose(ctx, h, &state.AttachApproval{ID: id, Grant: grant}); err != nil {
+		if _, err := d.node.Propose(ctx, h, &state.AttachApproval{ID: id, Grant: grant}, 0); err != nil {
 			return err
 		}
 	}

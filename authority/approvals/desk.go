@@ -34,10 +34,9 @@ type Node interface {
 	OpenCaveat(id []byte) (*minter.OpenedCaveat, error)
 	// Judge asks the policy about a discharge.
 	Judge(ctx context.Context, token capability.TokenID, condition, group string, ttl time.Duration) (*policy.Verdict, error)
-	// Charge counts bytes of the log against the allowance of a token's grant.
-	Charge(token capability.TokenID, size int) error
-	// Propose commits a command, and returns its result.
-	Propose(ctx context.Context, h state.Header, body any) (any, error)
+	// Propose commits a command, and returns its result. It first takes cost bytes from the allowance
+	// of the actor's token. cost is 0 only for the node, and for an operator's permission.
+	Propose(ctx context.Context, h state.Header, body any, cost int) (any, error)
 }
 
 // Holder is a verified token.

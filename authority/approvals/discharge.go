@@ -51,9 +51,6 @@ func (d *Desk) judge(ctx context.Context, q *request, r *state.ApprovalRecord) (
 
 // use takes one call from each approval, and returns the token with the discharges.
 func (d *Desk) use(ctx context.Context, q *request, records []*state.ApprovalRecord) (string, error) {
-	if err := d.node.Charge(q.Record.ID, commandCost*len(records)); err != nil {
-		return "", err
-	}
 	command, answers := &state.UseApprovals{Request: q.id, Summary: q.summary()}, make(map[string][]string)
 	for _, r := range records {
 		limits, decision, err := d.judge(ctx, q, r)
@@ -62,7 +59,7 @@ func (d *Desk) use(ctx context.Context, q *request, records []*state.ApprovalRec
 		}
 		command.IDs, command.Decisions, answers[r.Condition] = append(command.IDs, r.ID), append(command.Decisions, decision), limits
 	}
-	used, err := d.node.Propose(ctx, state.Header{Kind: state.KindUseApprovals, Actor: q.Actor}, command)
+	used, err := d.node.Propose(ctx, state.Header{Kind: state.KindUseApprovals, Actor: q.Actor}, command, commandCost*len(records))
 	if err != nil {
 		return "", err
 	}

@@ -193,11 +193,8 @@ func (d *Desk) Decide(ctx context.Context, c *Caller, id capability.TokenID, ans
 	if command.Calls, err = scope(answer, info.Call); err != nil {
 		return nil, err
 	}
-	if err := d.node.Charge(h.Actor.Token, commandCost+len(answer.Note)); err != nil {
-		return nil, err
-	}
 	h.Kind = state.KindDecideApproval
-	decided, err := d.node.Propose(ctx, h, command)
+	decided, err := d.node.Propose(ctx, h, command, commandCost+len(answer.Note))
 	if err != nil {
 		return nil, err
 	}
@@ -232,12 +229,12 @@ func (d *Desk) Revoke(ctx context.Context, c *Caller, id capability.TokenID, not
 	if err != nil || !d.sees(c, d.person(c), r) {
 		return nil, cmp.Or(err, error(errNotFound))
 	}
-	h := c.Header
-	if err := d.node.Charge(h.Actor.Token, commandCost+len(note)); err != nil {
-		return nil, err
+	h, cost := c.Header, commandCost+len(note)
+	if c.Operator {
+		cost = 0
 	}
 	h.Kind = state.KindRevokeApproval
-	if _, err := d.node.Propose(ctx, h, &state.RevokeApproval{ID: id, Note: note}); err != nil {
+	if _, err := d.node.Propose(ctx, h, &state.RevokeApproval{ID: id, Note: note}, cost); err != nil {
 		return nil, err
 	}
 	return d.Await(ctx, id, 0)

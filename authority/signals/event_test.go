@@ -134,4 +134,6 @@ func TestIssuersRate(t *testing.T) {
 	expect(202, nil)
 	rc.jwt = oidc.NewVerifier(func() time.Time { return time.Now().Add(-time.Hour) })
 	expect(503, oidc.ErrEarly)
+	rc.cfg.Trust = func() *trust.File { return trust.Suspended }
+	expect(503, errSuspended)
 }

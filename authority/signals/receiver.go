@@ -90,6 +90,8 @@ func (r *refusal) Error() string { return r.Code + ": " + r.Description }
 
 var errRate = errors.New("the issuer sends too many events")
 
+var errSuspended = errors.New("the trust file is suspended")
+
 // Receive answers a request. It returns the reason of a refusal, for the log.
 func (rc *Receiver) Receive(w http.ResponseWriter, r *http.Request) error {
 	err := rc.receive(r)
@@ -109,7 +111,11 @@ func (rc *Receiver) Receive(w http.ResponseWriter, r *http.Request) error {
 }
 
 func (rc *Receiver) receive(r *http.Request) error {
-	i := rc.cfg.Trust().Issuers[r.PathValue("issuer")]
+	file := rc.cfg.Trust()
+	if file == trust.Suspended {
+		return errSuspended
+	}
+	i := file.Issuers[r.PathValue("issuer")]
 	if i == nil || i.Signals == nil {
 		return &refusal{"invalid_issuer", "the trust file has no issuer of this name with signals"}
 	}

@@ -34,6 +34,8 @@ type Admission struct {
 	// For a person, so that a Signal finds the sign-in:
 	Aliases  []Alias `cbor:"9,keyasint,omitempty"`
 	SignedIn int64   `cbor:"10,keyasint,omitempty"` // Unix seconds
+	// Operator marks the session of a person with an operator's role. The person needs it to take the role.
+	Operator bool `cbor:"16,keyasint,omitempty"`
 }
 
 // Shown is an exchanged token of another issuer: first the subject's, then the actor's.
@@ -216,10 +218,63 @@ func (a *applier) distrusted(e *tokenEntry) bool {
 // account of its operators, so that an operator's tokens leave room for sign-ins.
 func admittedAccount(subject string) string { return Admitted + " " + Account(subject) }
 
-// Places returns the places in the registry of a person or workload (OfGrant), and of all
-// subjects of its issuer (OfIssuer).
-func (m *Machine) Places(subject string) (o Origin) {
-	m.read(func(mem *memory) { o.OfGrant = mem.tokens.admitted[nameHash(subject)] })
-	o.Payer, o.OfIssuer = capability.TokenID(nameHash(subject)), m.IssuedBy(admittedAccount(subject))
+// A person or workload has a purse for each party that gets tokens in its name. Each purse has its
+// own allowances and places in the registry. The purse of an actor is its actorHash, which is odd.
+const (
+	purseSignIns = 2 // sessions, and the results of a person's consent
+	purseAgents  = 4 // exchanges below these results
+	purseShown   = 6 // the results of a token of another issuer, without an actor
+)
+
+func (ad *Admission) purse() uint32 {
+	switch len(ad.Shown) {
+	case 0:
+		return purseSignIns
+	case 1:
+		return purseShown
+	}
+	return actorHash(nameHash(ad.Shown[1].Subject))
+}
+
+// purseBelow returns the purse of a top grant's exchanges.
+func (e *tokenEntry) purseBelow() uint32 {
+	if e.purse == purseSignIns {
+		return purseAgents
+	}
+	return e.purse
+}
+
+func purseKey(subject name16, purse uint32) name16 {
+	binary.BigEndian.PutUint32(subject[:], purse)
+	return subject
+}
+
+// place counts a token in a purse of its subject, unless purse is 0.
+func (t *tokenIndex) place(e *tokenEntry, purse uint32) {
+	if e.purse = purse; purse != 0 {
+		t.admitted[purseKey(e.subject, purse)]++
+	}
+}
+
+// Payer returns the key of the allowance that pays for a subject's admission.
+func (ad *Admission) Payer(subject string) capability.TokenID {
+	return capability.TokenID(purseKey(nameHash(subject), ad.purse()))
+}
+
+// Places returns the places in the registry of an admission's payer (OfGrant), and of all subjects
+// of its issuer (OfIssuer).
+func (m *Machine) Places(subject string, payer capability.TokenID) (o Origin) {
+	m.read(func(mem *memory) { o.OfGrant = mem.tokens.admitted[name16(payer)] })
+	o.OfIssuer = m.IssuedBy(admittedAccount(subject))
 	return o
+}
+
+// OnlyHolds reports whether a token is a grant, a session or an approver's credential. These have
+// the audience writ, and no permission of an operator.
+func (m *Machine) OnlyHolds(id capability.TokenID) (holds bool) {
+	m.read(func(mem *memory) {
+		e := mem.tokens.find(id)
+		holds = e != nil && (e.grant || e.everybody)
+	})
+	return holds
 }

@@ -1,6 +1,8 @@
 package state
 
 import (
+	"cmp"
+
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/revocation"
@@ -62,43 +64,55 @@ func (a *applier) endOtherRuns(h *Header, run *TokenRecord) {
 	}
 }
 
-// Origin names the grant that a token came from. It is zero if there is none.
+// Origin names the grant that a token came from, if any, and the token's payer.
 type Origin struct {
 	Grant capability.TokenID // as its issuer made it; may be the token itself
 	Run   capability.TokenID // the run grant directly below Grant; zero: none
 	// Places in the registry: of all exchanges below Grant, and of Grant's issuer, which has these too.
 	OfGrant, OfIssuer int
-	// Payer is the key of the allowance that the token uses: Grant. A person or workload can get any
-	// number of grants, so for its tokens Payer and OfGrant stand for the subject.
-	Payer  capability.TokenID
+	// Payer is the key of the allowance that the token's holders use. Every registered token has one,
+	// and no holder can get a new one. It stands for the first of these that exists: the purse of a
+	// person or workload (then OfGrant does too), Grant, a credential's subject, the token that an
+	// operator issued.
+	Payer capability.TokenID
+	// Part is the key of the quarter of that allowance that the holders use, or zero for all of it.
+	Part   capability.TokenID
+	Maker  IssuerID // has the token's place in the registry, and can make new payers
 	Issuer IssuerID // of Grant; zero for the root token as it was issued, and for the broker
-}
-
-// Part returns the key of the quarter of Payer's allowance that the token uses, or zero. An OAuth
-// client has no run, and must not use up the allowance with which its person signs in.
-func (o Origin) Part() capability.TokenID {
-	if o.Run == (capability.TokenID{}) && o.Payer != o.Grant {
-		return o.Grant
-	}
-	return o.Run
 }
 
 // IssuerID is the hash of an issuer's Account.
 type IssuerID [16]byte
 
+var adminHash = nameHash(api.AdminAudience)
+
 // Origin returns the origin of a registered token.
 func (m *Machine) Origin(id capability.TokenID) (o Origin) {
 	m.read(func(mem *memory) {
 		t := &mem.tokens
+		top := t.find(id)
+		if top == nil {
+			return
+		}
+		o.Maker = IssuerID(t.issuers[top.issuer].name)
 		if grant, run := t.origin(t.byID[id]); grant != 0 {
-			g := &t.slots[grant]
-			o = Origin{Grant: g.id, Payer: g.id, Run: t.slots[run].id, OfGrant: int(g.exchanged), OfIssuer: t.issuers[g.issuer].tokens}
-			if g.parent != 0 && !g.admitted {
-				o.Issuer = IssuerID(t.issuers[g.issuer].name)
+			top = &t.slots[grant]
+			o.Grant, o.Run, o.OfGrant, o.OfIssuer = top.id, t.slots[run].id, int(top.exchanged), t.issuers[top.issuer].tokens
+			if top.parent != 0 && !top.admitted {
+				o.Issuer = IssuerID(t.issuers[top.issuer].name)
 			}
 		}
-		if e := t.find(id); e != nil && e.admitted {
-			o.Payer, o.OfGrant = capability.TokenID(e.subject), t.admitted[e.subject]
+		for top.audience != adminHash && top.parent != 0 {
+			top = &t.slots[top.parent]
+		}
+		purse := top.purse
+		if top.grant {
+			purse = top.purseBelow()
+		}
+		o.Payer, o.Part = top.id, o.Run
+		if purse != 0 || top.audience == adminHash && !top.grant {
+			key := purseKey(top.subject, purse)
+			o.Payer, o.Part, o.OfGrant = capability.TokenID(key), cmp.Or(o.Run, top.id), t.admitted[key]
 		}
 	})
 	return o
@@ -129,6 +143,7 @@ func (t *tokenIndex) countExchange(id capability.TokenID) {
 	e := t.find(id)
 	if g := t.exchangedFrom(e); g != nil {
 		g.exchanged++
+		t.place(e, g.purseBelow())
 		t.issuers[g.issuer].tokens++
 		t.ended(e.issuer)
 		e.issuer = g.issuer

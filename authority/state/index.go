@@ -43,9 +43,11 @@ type tokenEntry struct {
 	actor                     uint32 // actorHash of the workload that brought the subject's token; 0: none
 	further                   uint32 // its list in tokenIndex.further; 0: none
 	named                     uint32 // actorHash of TokenRecord.namedPerson; 0: none
+	purse                     uint32 // of the subject, in which the token takes a place; 0: none
 	budgets                   uint16
 	admitted                  bool // see TokenRecord.Admitted
 	everybody                 bool // a session or an approver's credential, which any person can get
+	operators                 bool // see Admission.Operator
 	holders, used, grant      bool
 	parentHolders             bool // the record has Parent.Holders
 }
@@ -59,8 +61,8 @@ type tokenIndex struct {
 	parents  map[uint32]struct{} // slots of tokens with children
 	further  furtherTraits
 
-	admitted map[name16]int    // number of tokens, by person or workload
 	named    map[uint32]uint32 // number of tokens, by tokenEntry.named
+	admitted map[name16]int    // number of tokens, by payer: see purseKey
 	issuers  []issuer
 	issuerOf map[name16]uint32 // positions in issuers, for issuers with tokens
 }
@@ -144,12 +146,11 @@ func (t *tokenIndex) add(r *TokenRecord) {
 	}
 	if ad := r.AsAdmission(); ad != nil {
 		e.everybody = e.everybody || ad.Role == "approver" // trust.Approver
+		e.operators = ad.Operator
+		t.place(&e, ad.purse())
 		if len(ad.Shown) > 1 {
 			e.actor = actorHash(nameHash(ad.Shown[1].Subject))
 		}
-	}
-	if e.admitted {
-		t.admitted[e.subject]++
 	}
 	if person, ok := r.namedPerson(); ok {
 		e.named = actorHash(person)
@@ -214,9 +215,9 @@ func (t *tokenIndex) remove(id capability.TokenID) {
 	if e.request != (name16{}) && t.requests[e.request] == slot {
 		delete(t.requests, e.request)
 	}
-	if e.admitted {
-		if t.admitted[e.subject]--; t.admitted[e.subject] == 0 {
-			delete(t.admitted, e.subject)
+	if key := purseKey(e.subject, e.purse); e.purse != 0 {
+		if t.admitted[key]--; t.admitted[key] == 0 {
+			delete(t.admitted, key)
 		}
 	}
 	if e.named != 0 {

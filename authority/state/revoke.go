@@ -300,7 +300,7 @@ const scanned = 1 << 16
 // until they are deleted.
 func (m *Machine) Matches(r *revocation.Revocation) (known, credentials bool, err error) {
 	admin, subject, audience := nameHash(api.AdminAudience), nameHash(r.Subject), nameHash(r.Audience)
-	privileged := func(e *tokenEntry) bool { return e.audience == admin && !e.grant && !e.everybody }
+	privileged := func(e *tokenEntry) bool { return e.audience == admin && !e.grant && (!e.everybody || e.operators) }
 	var bound []capability.TokenID // credentials whose caveats may contain a key or a device
 	var match func(*tokenEntry) bool
 	switch r.Kind {
@@ -511,8 +511,14 @@ func (a *applier) reach(h *Header, rec *RevocationRecord) (reached []string, mor
 
 // reachingBelow reports whether Reach commands may still have to revoke tokens that were derived
 // from a revoked token. nil stands for any token.
-func (a *applier) reachingBelow(e *tokenEntry) bool {
-	return a.reaching() && (e == nil || e.child != 0)
+func (m *memory) reachingBelow(e *tokenEntry) bool {
+	return m.reaching() && (e == nil || e.child != 0)
+}
+
+// ReachingBelow is Reaching for the tokens that were derived from one.
+func (m *Machine) ReachingBelow(id capability.TokenID) (more bool) {
+	m.read(func(mem *memory) { more = mem.reachingBelow(mem.tokens.find(id)) })
+	return more
 }
 
 // firstOf returns the lowest id of a token's millisecond. Derived tokens have a later id, or

@@ -91,7 +91,8 @@ func TestDisablingOutlastsSnapshotAndEnabling(t *testing.T) {
 	if !r.m.IsRevoked(old, nil) || r.m.IsRevoked(fresh, nil) {
 		t.Error("exactly the token from before must be revoked")
 	}
-	if p := r.m.Places("corp:alice"); p.OfGrant != 2 || p.OfIssuer != 2 || r.m.Places("corp:bob").OfGrant != 0 || r.m.Origin(fresh).Payer != p.Payer {
+	alice, bob := new(Admission).Payer("corp:alice"), new(Admission).Payer("corp:bob")
+	if p := r.m.Places("corp:alice", alice); p.OfGrant != 2 || p.OfIssuer != 2 || r.m.Places("corp:bob", bob).OfGrant != 0 || r.m.Origin(fresh).Payer != alice {
 		t.Errorf("places: %+v", p)
 	}
 }

@@ -41,6 +41,9 @@ type File struct {
 	resources map[string]*Resource // by URL
 }
 
+// Suspended is the empty file that stands in for a suspended or unreadable one.
+var Suspended = new(File)
+
 // Members names people, by group or one by one. Each entry begins with "ISSUER:".
 type Members struct {
 	Groups   []string `toml:"groups"`

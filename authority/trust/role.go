@@ -171,6 +171,11 @@ func (f *File) RoleFor(id *Identity, asked string, operator bool) (*Role, error)
 	return nil, e
 }
 
+// Operates reports whether a person has an operator's role.
+func (f *File) Operates(id *Identity) bool {
+	return slices.ContainsFunc(f.roles, func(r *Role) bool { return r.Operator != "" && r.Has(id) })
+}
+
 // ErrSecondFactor is in the refusal of a role that demands a second factor.
 var ErrSecondFactor = errors.New("a second factor is required")
 

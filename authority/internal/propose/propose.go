@@ -49,6 +49,9 @@ type Change struct {
 	Lane   Lane
 	Header state.Header // without the timestamps
 	Cutoff bool         // the next change needs a later stamp
+	// Payer is the key of the allowance that was charged, or the id of a whole token that its holder
+	// ends. Zero: the actor's permission has cleared, or the node acts by itself. See payments.
+	Payer capability.TokenID
 
 	// Body is the command's body. If it depends on the time, Compose creates it instead.
 	Body    any
@@ -81,7 +84,8 @@ type State interface {
 	Counts() state.Counts
 	IssuedBy(issuer string) int
 	Origin(capability.TokenID) state.Origin
-	Places(subject string) state.Origin
+	Places(subject string, payer capability.TokenID) state.Origin
+	OnlyHolds(capability.TokenID) bool
 }
 
 // Config configures a proposer. All fields except MaxTokens are required.
@@ -97,6 +101,9 @@ type Config struct {
 	// changes must not be proposed now. If it returns both a time and an error, revocations
 	// are still allowed.
 	May func(now time.Time) (time.Time, error)
+
+	// Share returns a name for an operator whose state.Account no other person has.
+	Share func(operator string) string
 
 	// Explain adds an API code to an error of the state or of Log.
 	Explain func(error) error
@@ -121,7 +128,7 @@ type Proposer struct {
 	took     time.Duration // duration of the last batch
 	expected int           // changes that are likely to come soon: those of the last batch and those that arrived during it
 	held     *Change       // taken from its queue for the next batch; nil: none
-	// fromReserve counts the revocations since the disk became short of space, by state.Account.
+	// fromReserve counts the revocations since the disk became short of space: see takeFromReserve.
 	fromReserve map[string]int
 
 	proposals, entries, refusals atomic.Uint64
@@ -353,7 +360,10 @@ func (p *Proposer) composeOne(c *Change, free uint64, err error) *composed {
 	body := c.Body
 	var command []byte
 	if err == nil {
-		err = p.roomFor(free, &c.Header)
+		err = p.checkPaid(c)
+	}
+	if err == nil {
+		err = p.roomFor(free, c)
 	}
 	if err == nil && c.Compose != nil {
 		body, err = c.Compose(Time{Stamp: c.Header.Stamp, Now: c.Header.Stamp - c.Header.Ahead})
@@ -440,6 +450,8 @@ const (
 
 	// maxFromReserve is how many revocations of one operator may use the reserve.
 	maxFromReserve = 1000
+	// maxOfIssuer is the same for all operators of a trusted issuer, which can invent them.
+	maxOfIssuer = 4 * maxFromReserve
 )
 
 // Space says which changes the disk has space for.
@@ -479,23 +491,39 @@ var errSpace = &api.Error{Code: api.CodeDiskFull, Detail: "the authority is shor
 
 // roomFor returns nil if there is room for a change. free is the free space in bytes. Only
 // the proposing goroutine calls it.
-func (p *Proposer) roomFor(free uint64, h *state.Header) error {
+func (p *Proposer) roomFor(free uint64, c *Change) error {
+	h := &c.Header
 	switch {
-	case h.Actor.Audience == state.Admitted && !p.registryHasShare(p.cfg.State.Places(h.Actor.Name)):
+	case h.Kind == state.KindJoinService && !p.registryTakes(state.SystemActor): // its derived tokens must not stop a renewal
+		return errRegistry
+	case h.Actor.Audience == state.Admitted && !p.registryHasShare(p.cfg.State.Places(h.Actor.Name, c.Payer)):
 		return errRegistry
 	case h.Kind == state.KindIssue && h.Actor.Audience != state.Admitted && !p.registryTakes(h.Actor.Name), h.Kind == state.KindExchange && !p.registryTakesExchange(h.Actor.Token):
 		return errRegistry
 	case free >= MinFree:
 		clear(p.fromReserve)
 		return nil
-	case free < MinFreeRevoke || !mayUseReserve(h):
-		return errSpace
-	case h.Actor.Token == (capability.TokenID{}):
-		return nil // the node itself
-	case p.fromReserve[state.Account(h.Actor.Name)] >= maxFromReserve:
+	case free < MinFreeRevoke || c.Payer != capability.TokenID{} || !mayUseReserve(h):
 		return errSpace
 	}
-	p.fromReserve[state.Account(h.Actor.Name)]++
+	return p.takeFromReserve(c)
+}
+
+// takeFromReserve counts a change for its operator, and for the operator's issuer. The signals of
+// an issuer count as one operator, and all signals as one issuer.
+func (p *Proposer) takeFromReserve(c *Change) error {
+	name := c.Header.Actor.Name
+	one, all := state.Account(p.cfg.Share(name)), state.Account(name)+":*"
+	if s, ok := c.Body.(*state.Signal); ok {
+		one = name + ":" + s.Issuer
+	} else if name == state.SystemActor {
+		return nil
+	}
+	if p.fromReserve[one] >= maxFromReserve || p.fromReserve[all] >= maxOfIssuer {
+		return errSpace
+	}
+	p.fromReserve[one]++
+	p.fromReserve[all]++
 	return nil
 }
 
@@ -518,16 +546,14 @@ func (p *Proposer) registryHasShare(o state.Origin) bool {
 	return 16*o.OfGrant < (p.cfg.MaxTokens-p.cfg.State.Counts().Tokens)/2-o.OfIssuer
 }
 
-// mayUseReserve reports whether a change is a revocation by an operator, or frees space.
+// mayUseReserve reports whether a change is a revocation, or frees space.
 func mayUseReserve(h *state.Header) bool {
 	switch h.Kind {
 	case state.KindRevoke, state.KindRevokeApproval, state.KindRemoveService, state.KindRemoveMember, state.KindRemoveCompromised, state.KindRemoveSecret, state.KindRemovePoolMember,
-		state.KindDisableAgent, state.KindSignal:
-		return h.Actor.Audience == api.AdminAudience || h.Actor.Name == state.SystemActor
+		state.KindDisableAgent, state.KindSignal, state.KindExpire, state.KindReach:
+		return true
 	case state.KindIssue:
 		return h.Actor.Name == state.SystemActor // a root token for an operator who has none
-	case state.KindExpire, state.KindReach:
-		return true
 	}
 	return false
 }

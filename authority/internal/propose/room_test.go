@@ -13,13 +13,13 @@ import (
 // TestReserve: one operator's revocations cannot use up the others' share of the disk
 // reserve.
 func TestReserve(t *testing.T) {
-	p := newProposer(plain, 1)
-	revocation := func(operator string) *state.Header {
-		return &state.Header{Kind: state.KindRevoke, Actor: state.Actor{Name: operator, Token: capability.TokenID{byte(len(operator))}, Audience: api.AdminAudience}}
+	p := newProposer(Config{Share: state.Account}, 1)
+	revocation := func(operator string) *Change {
+		return &Change{Header: state.Header{Kind: state.KindRevoke, Actor: state.Actor{Name: operator, Token: capability.TokenID{byte(len(operator))}, Audience: api.AdminAudience}}}
 	}
 	one, own, other := revocation("one"), revocation("one:again"), revocation("other")
 	for i := range maxFromReserve {
-		if err := p.roomFor(MinFreeRevoke, []*state.Header{one, own}[i%2]); err != nil {
+		if err := p.roomFor(MinFreeRevoke, []*Change{one, own}[i%2]); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -45,7 +45,7 @@ func TestFirst(t *testing.T) {
 		May: func(now time.Time) (time.Time, error) { return now, nil },
 	}, 3)
 	change := func(first bool) *Change {
-		return &Change{Header: state.Header{Kind: state.KindReach}, Body: &state.Reach{}, First: first}
+		return &Change{Header: state.Header{Kind: state.KindReach, Actor: state.Actor{Name: state.SystemActor}}, Body: &state.Reach{}, First: first}
 	}
 	for _, first := range []bool{false, true, false} {
 		p.queues[LaneRevoke] <- change(first)
@@ -60,10 +60,10 @@ func TestFirst(t *testing.T) {
 
 type emptyState struct{}
 
-func (emptyState) Stamp() int64               { return 1 }
-func (emptyState) Counts() state.Counts       { return state.Counts{} }
-func (emptyState) IssuedBy(string) int        { return 0 }
-func (emptyState) Places(string) state.Origin { return state.Origin{} }
+func (emptyState) Stamp() int64                                   { return 1 }
+func (emptyState) Counts() state.Counts                           { return state.Counts{} }
+func (emptyState) IssuedBy(string) int                            { return 0 }
+func (emptyState) Places(string, capability.TokenID) state.Origin { return state.Origin{} }
 
 func (emptyState) Origin(capability.TokenID) state.Origin { return state.Origin{} }
 
@@ -86,7 +86,7 @@ func TestExchangesFillNoRegistry(t *testing.T) {
 	s := &countingState{grants: make(map[capability.TokenID]int)}
 	p := newProposer(Config{State: s, MaxTokens: 3500}, 1)
 	fill := func(grant capability.TokenID) int {
-		h := &state.Header{Kind: state.KindExchange, Actor: state.Actor{Name: "agent", Token: grant}}
+		h := &Change{Header: state.Header{Kind: state.KindExchange, Actor: state.Actor{Name: "agent", Token: grant}}}
 		for s.grants[grant] < 3500 && p.roomFor(MinFree, h) == nil {
 			s.issuers[grant[0]]++
 			s.grants[grant]++
@@ -105,7 +105,7 @@ func TestExchangesFillNoRegistry(t *testing.T) {
 	}
 }
 
-func (s *countingState) Places(subject string) state.Origin {
+func (s *countingState) Places(subject string, _ capability.TokenID) state.Origin {
 	return s.Origin(capability.TokenID{0, subject[len(subject)-1]})
 }
 
@@ -113,7 +113,7 @@ func TestAdmissionsFillNoRegistry(t *testing.T) {
 	s := &countingState{issuers: [2]int{100}, grants: map[capability.TokenID]int{{0, 'a'}: 100}}
 	p := newProposer(Config{State: s, MaxTokens: 3500}, 1)
 	for subject, want := range map[string]bool{"corp:a": false, "corp:b": true} {
-		h := &state.Header{Kind: state.KindIssue, Actor: state.Actor{Name: subject, Audience: state.Admitted}}
+		h := &Change{Header: state.Header{Kind: state.KindIssue, Actor: state.Actor{Name: subject, Audience: state.Admitted}}}
 		if err := p.roomFor(MinFree, h); (err == nil) != want {
 			t.Errorf("%s: %v", subject, err)
 		}
