@@ -40,13 +40,21 @@ func (a *Authority) SetRecovery(ctx context.Context, c Call, recipient string) e
 
 // wrapKey wraps the cluster key for a public key.
 func (a *Authority) wrapKey(ctx context.Context, c Call, purpose string, public []byte) error {
-	_, err := a.proposer.Propose(ctx, &propose.Change{
-		Header: header(state.KindSetKey, c),
-		Compose: func(propose.Time) (any, error) {
-			k, err := a.keys.Wrap(purpose, public)
-			return &state.SetKey{Key: k}, err
-		},
-	})
+	b := &state.SetKey{Key: state.SealedKey{Purpose: purpose, Public: public}}
+	return a.proposeWrap(ctx, header(state.KindSetKey, c), b, &b.Key)
+}
+
+// proposeWrap wraps the cluster key into k, which is a part of body, and proposes body. The change
+// is the first of its batch, so that the check sees every change before it.
+func (a *Authority) proposeWrap(ctx context.Context, h state.Header, body any, k *state.SealedKey) error {
+	change := &propose.Change{Header: h, First: true}
+	change.Compose = func(propose.Time) (_ any, err error) {
+		if *k, err = a.keys.Wrap(k.Purpose, k.Public); err != nil {
+			return nil, err
+		}
+		return body, a.machine.CheckRecipient(&change.Header, body) // last: the key is not newer than the checked state
+	}
+	_, err := a.proposer.Propose(ctx, change)
 	return err
 }
 
@@ -84,13 +92,6 @@ func (a *Authority) answerRekey(ctx context.Context, from string, r *state.Rekey
 	if m, ok := a.machine.Member(r.ID); ok && m.Key == state.PeerKeyDigest(r.New) && string(m.Recipient) == string(r.Recipient) {
 		return done, nil // the first answer was lost
 	}
-	_, err := a.proposer.Propose(ctx, &propose.Change{
-		Header: header(state.KindRekeyMember, system()),
-		Compose: func(propose.Time) (any, error) {
-			var err error
-			r.Wrap, err = a.keys.Wrap(state.PurposeWrap+r.ID, r.Recipient)
-			return r, err
-		},
-	})
-	return done, err
+	r.Wrap = state.SealedKey{Purpose: state.PurposeWrap + r.ID, Public: r.Recipient}
+	return done, a.proposeWrap(ctx, header(state.KindRekeyMember, system()), r, &r.Wrap)
 }

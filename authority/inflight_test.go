@@ -1,7 +1,11 @@
 package authority
 
 import (
+	"bytes"
+	"crypto/rand"
 	"errors"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -9,6 +13,8 @@ import (
 
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/internal/propose"
+	"github.com/writ-dev/writ/authority/seal"
+	"github.com/writ-dev/writ/authority/state"
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/revocation"
 )
@@ -83,4 +89,30 @@ func TestAddedBindingIsCheckedWhenApplied(t *testing.T) {
 			t.Errorf("%s: %v", condition, err)
 		}
 	}
+}
+
+// A thief's calls were verified before all keys were replaced, and are composed after that. The new
+// cluster key must not reach the log wrapped for the thief, not even in a refused command.
+func TestRefusedRecipientIsNotInTheLog(t *testing.T) {
+	cfg := testConfig(t)
+	a, stolen := openNode(t, cfg)
+	thief, err := seal.GenerateIdentity(rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := a.ResetRoot(t.Context(), true); err != nil {
+		t.Fatal(err)
+	}
+	to := thief.Recipient()
+	expect := func(call string, accepted bool, answer error) {
+		t.Helper()
+		log, err := os.ReadFile(filepath.Join(cfg.Dir, "raft", "raft.db"))
+		if logged := bytes.Contains(log, to.Bytes()); err != nil || logged != accepted || (answer == nil) != accepted {
+			t.Errorf("%s: answer %v, in the log: %t, %v", call, answer, logged, err)
+		}
+	}
+	expect("an ended root token", false, a.SetRecovery(t.Context(), Call{Caller: stolen}, to.String()))
+	_, err = a.answerRekey(t.Context(), "gone", &state.RekeyMember{ID: "gone", New: make([]byte, 32), Recipient: to.Bytes()})
+	expect("a node that is no member", false, err)
+	expect("the node itself", true, a.SetRecovery(t.Context(), system(), to.String()))
 }

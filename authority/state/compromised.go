@@ -142,6 +142,19 @@ func (c *cluster) strayWrap(k SealedKey) bool {
 
 // rekeyMember replaces the pinned key of a member, if both keys signed the change.
 func (a *applier) rekeyMember(h *Header, b *RekeyMember) (*MemberRecord, error) {
+	r, err := a.checkRekey(b)
+	if err != nil {
+		return nil, err
+	}
+	old := a.cluster.members[b.ID]
+	a.putKey(b.Wrap)
+	a.putMember(r)
+	a.audit(h, auditRecord{Action: "rekey-member", Subject: r.ID, Detail: fmt.Sprintf("%s, before %x", r.describe(), old.Key[:8])})
+	return r, nil
+}
+
+// checkRekey returns the member's record after the change. It writes nothing.
+func (a *applier) checkRekey(b *RekeyMember) (*MemberRecord, error) {
 	old := a.cluster.members[b.ID]
 	switch {
 	case old == nil || old.State != MemberActive:
@@ -167,9 +180,6 @@ func (a *applier) rekeyMember(h *Header, b *RekeyMember) (*MemberRecord, error) 
 	if err := a.sealedNow(&b.Wrap); err != nil {
 		return nil, err
 	}
-	a.putKey(b.Wrap)
-	a.putMember(&r)
-	a.audit(h, auditRecord{Action: "rekey-member", Subject: r.ID, Detail: fmt.Sprintf("%s, before %x", r.describe(), old.Key[:8])})
 	return &r, nil
 }
 

@@ -254,6 +254,25 @@ func refuse(code api.Code, detail string) error {
 	return &capability.Refusal{Code: code, Detail: detail}
 }
 
+// CheckRecipient returns the refusal that a command with a wrapped cluster key would get now for its
+// credential or its signatures. Such a command must not be proposed: the log keeps refused
+// commands, and the recipient could open the key in a copy of any disk.
+func (m *Machine) CheckRecipient(h *Header, body any) error {
+	return m.view(func(tx *bolt.Tx) error {
+		m.mu.RLock()
+		defer m.mu.RUnlock()
+		a := &applier{memory: m.mem, w: writer{tx: tx}}
+		if id := h.Actor.Token; id != (capability.TokenID{}) && a.w.get(bucketTokens, id[:]) == nil { // tx can be behind the memory
+			return refuse(capability.CodeUnregistered, "the credential is not registered")
+		}
+		err := a.checkActor(h, body)
+		if b, ok := body.(*RekeyMember); ok && err == nil {
+			_, err = a.checkRekey(b)
+		}
+		return err
+	})
+}
+
 // checkActor checks that the credential behind a command is valid at the command's stamp.
 func (a *applier) checkActor(h *Header, body any) error {
 	if h.Actor.Token == (capability.TokenID{}) {

@@ -71,7 +71,9 @@ func newKeysSetRecovery(a *app) *cobra.Command {
 		Use:   "set-recovery",
 		Short: "give a running authority another recovery recipient",
 		Long: `Wrap the cluster key for a recovery recipient (writ keys recovery makes one), in place of
-the one before or of none. To shut the one before out for good, reseal afterwards.`,
+the one before or of none. Reseal afterwards, so that the old identity opens no later key.
+With a disk or a backup, it still opens the present keys: if it was stolen, run
+writ keys root --end-others first.`,
 		Example: `  writ keys set-recovery --recipient "$(writ keys recovery --out recovery.txt)"`,
 	}, func(ctx context.Context, c *operator.Client) (*api.RecipientList, error) {
 		return c.SetRecovery(ctx, r)
