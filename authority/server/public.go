@@ -68,7 +68,7 @@ func (s *Server) ServePublic(ctx context.Context, ln net.Listener, c *broker.Cer
 	} else if !share.IP(ln.Addr()).IsLoopback() {
 		return errors.New("server: the public listener needs a certificate")
 	}
-	return s.listen(ctx, ln, cfg, http.HandlerFunc(s.dispatchPublic), func() {})
+	return s.listen(ctx, newConns(ln, s.cfg.Limits.Connections), cfg, http.HandlerFunc(s.dispatchPublic), func() {})
 }
 
 // dispatchPublic bounds a request, and reads its body before a handler runs.

@@ -51,7 +51,7 @@ type Config struct {
 	ClientSecrets string
 	// Limits limits the resources that callers can use. Zero values are the defaults.
 	Limits Limits
-	// HideMetrics removes /metrics from this listener. Server.Metrics serves it
+	// HideMetrics removes /metrics from this listener. Server.ServeMetrics serves it
 	// elsewhere.
 	HideMetrics bool
 	// TracerProvider receives a span for each call with a genuine credential, as a
@@ -86,6 +86,7 @@ const (
 	readHeaderTimeout = 5 * time.Second
 	idleTimeout       = 2 * time.Minute
 	feedWriteTimeout  = 10 * time.Second // a client that reads nothing for this long is disconnected
+	metricsConns      = 64               // each can hold an unread answer
 	maxProofs         = 1 << 17          // proofs of possession remembered at a time, against replay
 )
 
@@ -203,6 +204,15 @@ func (s *Server) Handler() http.Handler { return http.HandlerFunc(s.dispatch) }
 // Metrics returns a handler for the metrics alone, for a separate listener.
 func (s *Server) Metrics() http.Handler { return s.metrics.handler() }
 
+// ServeMetrics is like Serve, for the metrics alone, in plain HTTP.
+func (s *Server) ServeMetrics(ctx context.Context, ln net.Listener) error {
+	metrics := s.Metrics()
+	return s.listen(ctx, newConns(ln, metricsConns), nil, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer takeHeader(r)()
+		metrics.ServeHTTP(w, r)
+	}), func() {})
+}
+
 // Registry returns the registry of the server's metrics.
 func (s *Server) Registry() *prometheus.Registry { return s.metrics.registry }
 
@@ -219,12 +229,12 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	}
 	cfg = cfg.Clone()
 	cfg.MinVersion = tls.VersionTLS13
-	return s.listen(ctx, ln, cfg, s.Handler(), s.endFeeds)
+	return s.listen(ctx, newConns(ln, s.cfg.Limits.Connections), cfg, s.Handler(), s.endFeeds)
 }
 
 // listen serves ln until ctx ends, without TLS if cfg is nil. It calls ending before it waits for
 // calls in progress.
-func (s *Server) listen(ctx context.Context, ln net.Listener, cfg *tls.Config, h http.Handler, ending func()) error {
+func (s *Server) listen(ctx context.Context, ln *conns, cfg *tls.Config, h http.Handler, ending func()) error {
 	if cfg != nil {
 		cfg = limitHandshakes(cfg, handshakesAtATime())
 	}
@@ -251,7 +261,7 @@ func (s *Server) listen(ctx context.Context, ln net.Listener, cfg *tls.Config, h
 	}
 	served := make(chan error, 1)
 	go func() {
-		if ln := newConns(ln, s.cfg.Limits.Connections); cfg == nil {
+		if cfg == nil {
 			served <- srv.Serve(ln)
 		} else {
 			served <- srv.ServeTLS(ln, "", "")

@@ -5,12 +5,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"testing"
 
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/server"
 	"github.com/writ-dev/writ/capability/revocation"
+	"github.com/writ-dev/writ/internal/share/sharetest"
 )
 
 // TestBodiesThatNeverEnd: one connection can carry hundreds of calls. A stranger, or a
@@ -126,4 +128,11 @@ func TestIdleConnections(t *testing.T) {
 	if _, err := root.Revoke(t.Context(), revocation.Revocation{Kind: revocation.Subject, Subject: "agent", Reason: "stolen"}); err != nil {
 		t.Errorf("revoking: %v", err)
 	}
+}
+
+func TestMetricsListenerIsBounded(t *testing.T) {
+	r, ln, done := start(t, server.Limits{}), sure(net.Listen("tcp", "127.0.0.1:0")), make(chan error, 1)
+	go func() { done <- r.Server.ServeMetrics(t.Context(), ln) }()
+	t.Cleanup(func() { sure(0, <-done) })
+	sharetest.Flood(t, ln.Addr().String(), 64, 96<<10)
 }

@@ -12,6 +12,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/writ-dev/writ/internal/share"
 )
 
 const demoForge = `name: forge
@@ -76,13 +78,13 @@ func (d *demo) agent() error {
 	}
 	key, origin := rand.Text(), "http://"+ln.Addr().String()
 	backend := &cgi.Handler{Path: git, Args: []string{"http-backend"}, Env: []string{"GIT_PROJECT_ROOT=" + home, "GIT_HTTP_EXPORT_ALL=1", "REMOTE_USER=owner"}}
-	server := &http.Server{ReadHeaderTimeout: demoLimit, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	server := share.Loopback(&http.Server{ReadTimeout: demoLimit, MaxHeaderBytes: 64 << 10, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Authorization") != "Bearer "+key {
 			w.WriteHeader(http.StatusForbidden)
 			return
 		}
 		backend.ServeHTTP(w, r)
-	})}
+	})})
 	defer server.Close()
 	go func() { _ = server.Serve(ln) }()
 

@@ -21,6 +21,7 @@ import (
 	"github.com/writ-dev/writ/caveats"
 	"github.com/writ-dev/writ/caveats/pop"
 	"github.com/writ-dev/writ/guard"
+	"github.com/writ-dev/writ/internal/share"
 )
 
 // The services of writ demo. They use only the public packages, as any service would.
@@ -75,7 +76,7 @@ func (a *app) demoService(cmd *cobra.Command, o *demoServiceOptions) error {
 	if err := writeJSON(cmd.OutOrStdout(), demoServiceReady{URL: o.url}); err != nil {
 		return err
 	}
-	s := &http.Server{Handler: handler, ReadHeaderTimeout: 5 * time.Second}
+	s := share.Loopback(&http.Server{Handler: handler, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 64 << 10})
 	stop := context.AfterFunc(ctx, func() { _ = s.Close() })
 	defer stop()
 	if err := s.Serve(ln); err != http.ErrServerClosed {

@@ -21,6 +21,7 @@ import (
 	"github.com/writ-dev/writ/authority/broker/page"
 	"github.com/writ-dev/writ/authority/trust"
 	"github.com/writ-dev/writ/caveats/pop"
+	"github.com/writ-dev/writ/internal/share"
 )
 
 const (
@@ -111,7 +112,7 @@ func (f *loginFlow) inBrowser(ctx context.Context, q url.Values) (token string, 
 	challenge := sha256.Sum256([]byte(verifier))
 	answers := make(chan url.Values, 1)
 	var first sync.Once
-	s := &http.Server{ReadTimeout: loginCallWait, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	s := &http.Server{ReadTimeout: loginCallWait, MaxHeaderBytes: 64 << 10, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		got := r.URL.Query()
 		if got.Get("state") != state || got.Get("iss") != f.url { // any page can call this port
 			http.NotFound(w, r)
@@ -120,7 +121,7 @@ func (f *loginFlow) inBrowser(ctx context.Context, q url.Values) (token string, 
 		_ = page.Message(w, "Go back to your terminal", "It shows the result of the sign-in. You can close this tab.")
 		first.Do(func() { answers <- got })
 	})}
-	go func() { _ = s.Serve(ln) }() // returns at Shutdown
+	go func() { _ = share.Loopback(s).Serve(ln) }() // returns at Shutdown
 	defer func() {
 		// The page may still be on its way. A browser's spare connections never become idle.
 		grace, cancel := context.WithTimeout(ctx, 500*time.Millisecond)

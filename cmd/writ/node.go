@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"log/slog"
 	"net"
-	"net/http"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -196,11 +195,6 @@ func (n *node) serve(ctx context.Context, ln, metrics net.Listener) error {
 	if err != nil {
 		return err
 	}
-	if metrics != nil {
-		m := &http.Server{Handler: s.Metrics(), ReadHeaderTimeout: 5 * time.Second, ErrorLog: slog.NewLogLogger(n.log.Handler(), slog.LevelWarn)}
-		defer m.Close()
-		go func() { _ = m.Serve(metrics) }() // returns when m is closed
-	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
@@ -210,7 +204,7 @@ func (n *node) serve(ctx context.Context, ln, metrics net.Listener) error {
 		case <-ctx.Done():
 		}
 	}()
-	err = n.serveListeners(ctx, s, ln)
+	err = n.serveListeners(ctx, s, ln, metrics)
 	if cause, ok := errors.AsType[fatalError](context.Cause(ctx)); ok {
 		return cause
 	}

@@ -49,13 +49,16 @@ func (c *config) publicFiles(log *slog.Logger) (*broker.Certificate, error) {
 	return cert, nil
 }
 
-// serveListeners serves the API and, if the node has one, the public listener.
-func (n *node) serveListeners(ctx context.Context, s *server.Server, api net.Listener) error {
+// serveListeners serves the API and, if the node has them, the public listener and the metrics.
+func (n *node) serveListeners(ctx context.Context, s *server.Server, api, metrics net.Listener) error {
 	s.Broker().APIAddress = cmp.Or(n.address, api.Addr().String())
 	all, ctx := errgroup.WithContext(ctx)
 	all.Go(func() error { return s.Serve(ctx, api) })
 	if n.public != nil {
 		all.Go(func() error { return s.ServePublic(ctx, n.public, n.certificate) })
+	}
+	if metrics != nil {
+		all.Go(func() error { return s.ServeMetrics(ctx, metrics) })
 	}
 	return all.Wait()
 }

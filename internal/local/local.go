@@ -24,6 +24,7 @@ import (
 
 	"github.com/writ-dev/writ/authority/grant"
 	"github.com/writ-dev/writ/guard/gateway/description"
+	"github.com/writ-dev/writ/internal/share"
 )
 
 // Config configures a Side. Gateway, Run and Upstreams are required.
@@ -88,11 +89,11 @@ func Start(cfg Config) (_ *Side, err error) {
 	s.root = &branch{run: cfg.Run, upstreams: cfg.Upstreams, learn: cfg.Learn}
 	s.root.ctx, s.root.cancel = context.WithCancel(context.Background())
 	s.password, _ = s.add(s.root) // the table is empty
-	s.server = &http.Server{
+	s.server = share.Loopback(&http.Server{
 		Handler: http.HandlerFunc(s.serve), ErrorLog: quiet,
 		ReadHeaderTimeout: 30 * time.Second, IdleTimeout: 10 * time.Minute, MaxHeaderBytes: 64 << 10,
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
-	}
+	})
 	s.Serve(port)
 	s.Serve(socket)
 	s.Serve(s.tunnels)
@@ -136,6 +137,7 @@ func (s *Side) serve(w http.ResponseWriter, r *http.Request) {
 		refuse(w, r, status, "wrong_password", "the call does not have the password of this run: send "+EnvPassword+" in place of a key")
 		return
 	}
+	share.Claim(r)
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	defer context.AfterFunc(b.ctx, cancel)()

@@ -22,6 +22,7 @@ import (
 	"github.com/writ-dev/writ/authority/operator"
 	"github.com/writ-dev/writ/capability/revocation"
 	"github.com/writ-dev/writ/guard/gateway/description"
+	"github.com/writ-dev/writ/internal/share/sharetest"
 )
 
 func overSocket(s *Side) *http.Transport {
@@ -65,6 +66,16 @@ func TestPasswordOfAnotherRun(t *testing.T) {
 		thief.call("POST", "$WRIT_RUN"+branchesPath, "wrong_password")
 		thief.expect(overSocket(s), thief.request("GET", "http://docs.example.com/files/a"), "wrong_password")
 		thief.expect(thief.proxy(), a.request("GET", "https://docs.example.com/files/a"), "Proxy Authentication Required")
+	}
+}
+
+func TestStrangersConnections(t *testing.T) {
+	s, _ := newRig(t).start(t, Config{}, grant.Config{})
+	own, head := sharetest.Dial(t, s.addr.String()), "GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer "+s.password
+	own(head)
+	sharetest.Flood(t, s.addr.String(), 1024, 64<<10)
+	if own(head) == 0 {
+		t.Error("strangers closed a connection of the run")
 	}
 }
 

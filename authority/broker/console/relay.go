@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/writ-dev/writ/authority/broker/page"
+	"github.com/writ-dev/writ/internal/share"
 )
 
 const (
@@ -81,7 +82,7 @@ func (l *Relay) Link() string { return "http://" + l.host + "/open?" + l.ticket 
 
 // Serve answers until ctx ends, and closes the port.
 func (l *Relay) Serve(ctx context.Context) error {
-	s := &http.Server{Handler: http.HandlerFunc(l.serve), ReadTimeout: relayWait, MaxHeaderBytes: relayBody}
+	s := share.Loopback(&http.Server{Handler: http.HandlerFunc(l.serve), ReadTimeout: relayWait, MaxHeaderBytes: relayBody})
 	defer context.AfterFunc(ctx, func() { s.Close() })()
 	defer s.Close()
 	ended := make(chan error, len(l.listeners))
@@ -127,6 +128,7 @@ func (l *Relay) serve(w http.ResponseWriter, r *http.Request) {
 	case r.ParseForm() != nil:
 		refuse("The request cannot be read.")
 	default:
+		share.Claim(r)
 		l.mux.ServeHTTP(w, r)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/writ-dev/writ/authority/broker/console"
+	"github.com/writ-dev/writ/internal/share/sharetest"
 )
 
 func TestRelayAdmitsOneBrowser(t *testing.T) {
@@ -56,6 +57,12 @@ func TestRelayAdmitsOneBrowser(t *testing.T) {
 	send(404, "GET", host, "/v1/keys", cookie, "")
 	for _, other := range []string{"", "null", "http://" + link.Hostname() + ":1"} {
 		send(403, "POST", host, "/console/revoke", cookie, other)
+	}
+	browser, head := sharetest.Dial(t, local), "GET / HTTP/1.1\r\nHost: "+host+"\r\nCookie: "+cookie
+	browser(head)
+	sharetest.Flood(t, local, 1024, 16<<10)
+	if browser(head) == 0 {
+		t.Error("strangers closed the browser's connection")
 	}
 	if send(200, "POST", host, "/console/revoke", cookie, origin); calls.Load() != 1 {
 		t.Errorf("%d calls reached the API, want 1", calls.Load())
