@@ -30,3 +30,11 @@ func Rename(from, to string) error {
 	}
 	return host.SyncDir(filepath.Dir(to))
 }
+
+// Remove removes a file or an empty directory, durably.
+func Remove(path string) error {
+	if err := os.Remove(path); err != nil {
+		return err
+	}
+	return host.SyncDir(filepath.Dir(filepath.Clean(path)))
+}

@@ -48,3 +48,16 @@ func TestDirectoryIsSyncedLast(t *testing.T) {
 		t.Errorf("%q, %v", b, err)
 	}
 }
+
+func TestRemoveSyncsTheDirectory(t *testing.T) {
+	link := filepath.Join(t.TempDir(), "link")
+	if err := os.Symlink(".", link); err != nil {
+		t.Fatal(err)
+	}
+	if err := Remove(filepath.Join(link, "link")); err == nil {
+		t.Error("the directory was not synced, or its error was lost")
+	}
+	if _, err := os.Lstat(link); err == nil {
+		t.Error("the file is still there")
+	}
+}

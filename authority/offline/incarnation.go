@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 
 	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/authority/atomicfile"
 	"github.com/writ-dev/writ/authority/audit"
 	"github.com/writ-dev/writ/authority/internal/datadir"
 	"github.com/writ-dev/writ/authority/internal/keyring"
@@ -84,7 +84,7 @@ func (o *Options) revive(ctx context.Context, identity, opener *seal.Identity, r
 	if err := s.Raft.Snapshot(ctx); err != nil {
 		return nil, err
 	}
-	return out, os.Remove(filepath.Join(o.Node.Dir, datadir.Unfinished))
+	return out, atomicfile.Remove(filepath.Join(o.Node.Dir, datadir.Unfinished))
 }
 
 // nextKeys returns the keys of a new incarnation. The master, admin and discharger keys are

@@ -101,7 +101,7 @@ func Reprotect(was, now KeyFile) error {
 	}
 	defer identity.Destroy()
 	now.Path = was.Path + ".new"
-	if err := os.Remove(now.Path); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := atomicfile.Remove(now.Path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	if err := now.Write(identity); err != nil {
@@ -110,7 +110,7 @@ func Reprotect(was, now KeyFile) error {
 	// Make sure that the new file can be read before it replaces the old one.
 	again, err := now.Read()
 	if err != nil {
-		return errors.Join(err, os.Remove(now.Path))
+		return errors.Join(err, atomicfile.Remove(now.Path))
 	}
 	again.Destroy()
 	return atomicfile.Rename(now.Path, was.Path)

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/writ-dev/writ/authority/atomicfile"
 	"github.com/writ-dev/writ/authority/internal/datadir"
 	"github.com/writ-dev/writ/authority/internal/peers"
 	"github.com/writ-dev/writ/authority/seal"
@@ -63,12 +64,12 @@ func Recover(ctx context.Context, o Options) (*Result, error) {
 	if address == "" {
 		address = o.Node.Name // as for a node that was formed without peers
 	}
-	if err := os.WriteFile(mark, []byte("recover\n"), 0o600); err != nil {
+	if err := atomicfile.Replace(mark, []byte("recover\n")); err != nil {
 		return nil, err
 	}
 	if err := o.Node.MakeAlone(address); err != nil {
 		if half == nil && errors.Is(err, raftstore.ErrLocked) {
-			err = errors.Join(err, os.Remove(mark)) // the node is running, and nothing was changed
+			err = errors.Join(err, atomicfile.Remove(mark)) // the node is running, and nothing was changed
 		}
 		return nil, err
 	}

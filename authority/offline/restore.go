@@ -11,10 +11,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/writ-dev/writ/authority/atomicfile"
 	"github.com/writ-dev/writ/authority/audit"
 	"github.com/writ-dev/writ/authority/backup"
 	"github.com/writ-dev/writ/authority/internal/datadir"
 	"github.com/writ-dev/writ/authority/internal/peers"
+	"github.com/writ-dev/writ/internal/host"
 	"github.com/writ-dev/writ/raftstore"
 )
 
@@ -106,6 +108,10 @@ func (o *Options) removeRestored() error {
 			return err
 		}
 	}
+	// The files must be gone from the disk before the mark is.
+	if err := host.SyncDir(o.Node.Dir); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
 	return nil
 }
 
@@ -150,7 +156,7 @@ func (o *Options) undoing() (undo func(error) error, err error) {
 			return errors.Join(cause, err)
 		}
 		for _, path := range made {
-			if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
+			if err := atomicfile.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 				return errors.Join(cause, err)
 			}
 		}
@@ -163,5 +169,8 @@ func (o *Options) mark() error {
 	if err := os.MkdirAll(o.Node.Dir, 0o700); err != nil {
 		return err
 	}
-	return os.WriteFile(filepath.Join(o.Node.Dir, datadir.Unfinished), []byte("restore\n"), 0o600)
+	if err := host.SyncDir(filepath.Dir(filepath.Clean(o.Node.Dir))); err != nil && !errors.Is(err, os.ErrPermission) {
+		return err // a parent that this user cannot read was not made here
+	}
+	return atomicfile.Replace(filepath.Join(o.Node.Dir, datadir.Unfinished), []byte("restore\n"))
 }

@@ -351,7 +351,7 @@ func (a *app) stopLocal(cmd *cobra.Command) error {
 		return err
 	}
 	defer unlock()
-	marked := os.WriteFile(h.file("stopped"), nil, 0o600)
+	marked := atomicfile.Replace(h.file("stopped"), nil)
 	stopped, err := stopDev(ctx, h.dir())
 	if err := errors.Join(marked, err); err != nil {
 		return err

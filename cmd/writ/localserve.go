@@ -169,7 +169,7 @@ func (h localHome) endStoppedRuns(ctx context.Context, n *node) error {
 		}
 		q.Cursor = page.Next
 	}
-	return os.Remove(h.file("stopped"))
+	return atomicfile.Remove(h.file("stopped"))
 }
 
 // newCredentials replaces the root token and the gateway's credential. Both may have ended while
