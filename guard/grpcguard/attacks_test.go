@@ -30,11 +30,32 @@ import (
 // forwarded.
 func TestUnknownField(t *testing.T) {
 	a := guardtest.For(t)
-	calls := testpb.NewTestServiceClient(dial(t, newGuard(t, a.Verifier, config()), &health{}, &echo{}))
-	m := &testpb.SimpleRequest{}
-	m.ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 999, protowire.VarintType), 1))
-	if _, err := calls.UnaryCall(t.Context(), m, carrying(a.Token(t))); status.Code(err) != codes.InvalidArgument {
-		t.Errorf("%v", err)
+	unknown := protowire.AppendVarint(protowire.AppendTag(nil, 999, protowire.VarintType), 1)
+	top, inner, listed := &testpb.SimpleRequest{}, &testpb.Payload{}, &testpb.ResponseParameters{}
+	top.ProtoReflect().SetUnknown(unknown)
+	inner.ProtoReflect().SetUnknown(unknown)
+	listed.ProtoReflect().SetUnknown(unknown)
+	for _, arguments := range []bool{true, false} {
+		c, method := config(), grpcguard.Method{Action: "call", Resource: "r", Arguments: arguments}
+		c.Methods[unary], c.Methods[duplex] = method, method
+		calls := testpb.NewTestServiceClient(dial(t, newGuard(t, a.Verifier, c), &health{}, &echo{}))
+		for _, m := range []*testpb.SimpleRequest{top, {Payload: inner}} {
+			if _, err := calls.UnaryCall(t.Context(), m, carrying(a.Token(t))); status.Code(err) != codes.InvalidArgument {
+				t.Errorf("arguments %t, %v: %v", arguments, m, err)
+			}
+		}
+		s, err := calls.FullDuplexCall(t.Context(), carrying(a.Token(t)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i, want := range []codes.Code{codes.OK, codes.InvalidArgument} {
+			if err := s.Send(&testpb.StreamingOutputCallRequest{ResponseParameters: []*testpb.ResponseParameters{{}, listed}[:i+1]}); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := s.Recv(); status.Code(err) != want {
+				t.Errorf("arguments %t, message %d of a stream: %v", arguments, i, err)
+			}
+		}
 	}
 }
 

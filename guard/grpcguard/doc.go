@@ -14,6 +14,9 @@
 // The handler gets the caller's Grant from guard.FromContext. It calls the next service
 // with the call option grpc.PerRPCCredentials(grpcguard.Credentials(guard.Forward(…))).
 //
+// A mapped method refuses a message with an unknown field at any depth, because the next service
+// may know the field. So update a server before its clients. The guard does not look into an Any.
+//
 // # Credentials
 //
 // A call has one authorization metadata value, "Bearer writ_…", and any number of

@@ -118,6 +118,9 @@ func (m *mapping) request(ctx context.Context, message any) (verify.Request, err
 	if !ok && !m.static() {
 		return req, &shapeError{"not a protocol buffer message"}
 	}
+	if hasUnknown(message) {
+		return req, &shapeError{"a field that this service does not know"} // the next service may know the field
+	}
 	var err error
 	if m.ResourceFunc != nil {
 		if req.Resource, err = m.ResourceFunc(ctx, pm); err != nil {
@@ -132,12 +135,40 @@ func (m *mapping) request(ctx context.Context, message any) (verify.Request, err
 		return req, shape(err)
 	}
 	if m.Arguments {
-		if len(pm.ProtoReflect().GetUnknown()) > 0 {
-			return req, &shapeError{"a field that this service does not know"} // the next service may know the field
-		}
 		req.Arguments = arguments(pm.ProtoReflect())
 	}
 	return req, nil
+}
+
+// hasUnknown reports whether a message has an unknown field at any depth. The decoder bounds
+// the depth. The content of an Any counts as bytes.
+func hasUnknown(message any) bool {
+	m, ok := message.(proto.Message)
+	return ok && unknownIn(m.ProtoReflect())
+}
+
+func unknownIn(m protoreflect.Message) (found bool) {
+	if len(m.GetUnknown()) > 0 {
+		return true
+	}
+	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		switch {
+		case f.Message() == nil, f.IsMap() && f.MapValue().Message() == nil:
+		case f.IsMap():
+			v.Map().Range(func(_ protoreflect.MapKey, v protoreflect.Value) bool {
+				found = unknownIn(v.Message())
+				return !found
+			})
+		case f.IsList():
+			for i := 0; i < v.List().Len() && !found; i++ {
+				found = unknownIn(v.List().Get(i).Message())
+			}
+		default:
+			found = unknownIn(v.Message())
+		}
+		return !found
+	})
+	return found
 }
 
 func (m *mapping) resource(message proto.Message) ([]string, error) {

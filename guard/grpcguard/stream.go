@@ -199,7 +199,7 @@ func (s *stream) RecvMsg(message any) error {
 		return err
 	case s.grant == nil:
 		return s.open(message)
-	case s.mapping.static():
+	case s.mapping.static() && !hasUnknown(message):
 		return s.recheck()
 	}
 	ctx := s.ServerStream.Context()
