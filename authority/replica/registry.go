@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/writ-dev/writ/authority/api"
@@ -24,7 +25,7 @@ func (r view) Registered(ctx context.Context, id *verify.Identity, tail capabili
 	if r.data.Load().issued.has(tail) {
 		return true, nil
 	}
-	done, err := r.ask(&ctx)
+	done, err := r.ask(&ctx, &r.verified)
 	if err != nil {
 		return false, err
 	}
@@ -83,7 +84,7 @@ func (r view) Authenticate(ctx context.Context, set []byte, branches []capabilit
 	if got := known.get(sum); got != nil && !r.closed.Load() {
 		return append(branches, got...), nil
 	}
-	done, err := r.ask(&ctx)
+	done, err := r.ask(&ctx, &r.unverified)
 	if err != nil {
 		return branches, err
 	}
@@ -101,7 +102,7 @@ func (r view) Authenticate(ctx context.Context, set []byte, branches []capabilit
 
 // SignBinding lets the authority sign for a service without keys: see verify.Unapproved.Sign.
 func (r view) SignBinding(ctx context.Context, id *capability.Identifier, binding []byte) ([]byte, error) {
-	done, err := r.ask(&ctx)
+	done, err := r.ask(&ctx, &r.verified)
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +117,7 @@ func (r view) SignBinding(ctx context.Context, id *capability.Identifier, bindin
 // ClaimApproval takes one approved call for this process. Errors: CodeReplayed, CodeRevoked,
 // CodeUnavailable.
 func (r view) ClaimApproval(ctx context.Context, audience string, id capability.TokenID, call int) error {
-	done, err := r.ask(&ctx)
+	done, err := r.ask(&ctx, &r.verified)
 	if err != nil {
 		return err
 	}
@@ -127,6 +128,13 @@ func (r view) ClaimApproval(ctx context.Context, audience string, id capability.
 	return nil
 }
 
+// queue limits the calls to the authority for one kind of caller.
+type queue struct {
+	asking  chan struct{} // an element for each running call
+	waiting atomic.Int64
+}
+
+// Limits of each queue.
 const (
 	maxAsking  = 64   // concurrent calls to the authority
 	maxWaiting = 1024 // callers waiting for such a call
@@ -137,17 +145,17 @@ var errTooManyAsking = fmt.Errorf("too many questions to the authority are under
 // ask waits for a place to call the authority. It gives ctx a timeout for the wait and
 // the call together. If too many callers wait already, ask fails at once, so that
 // forged tokens cannot pile up.
-func (r *Replica) ask(ctx *context.Context) (done func(), err error) {
+func (r *Replica) ask(ctx *context.Context, q *queue) (done func(), err error) {
 	if r.closed.Load() {
 		return nil, ErrClosed
 	}
-	defer r.waiting.Add(-1)
-	if r.waiting.Add(1) > maxWaiting {
+	defer q.waiting.Add(-1)
+	if q.waiting.Add(1) > maxWaiting {
 		return nil, errTooManyAsking
 	}
 	c, cancel := context.WithTimeout(*ctx, askTimeout)
 	select {
-	case r.asking <- struct{}{}:
+	case q.asking <- struct{}{}:
 	case <-c.Done():
 		cancel()
 		return nil, errTooManyAsking
@@ -155,7 +163,7 @@ func (r *Replica) ask(ctx *context.Context) (done func(), err error) {
 	*ctx = c
 	return func() {
 		cancel()
-		<-r.asking
+		<-q.asking
 	}, nil
 }
 

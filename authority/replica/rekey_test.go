@@ -19,7 +19,7 @@ import (
 
 // TestStolenKeyEnds: a stolen key that was replaced and ended is no longer accepted,
 // although the replica still has it. The replica can use its feeds but cannot open new
-// connections.
+// connections. A keyless replica refuses the key too, although it has cached the answer.
 func TestStolenKeyEnds(t *testing.T) {
 	t.Parallel()
 	n := authoritytest.Start(t, authoritytest.Options{Bound: time.Second})
@@ -76,6 +76,10 @@ func TestStolenKeyEnds(t *testing.T) {
 		return err == nil && in.Identifier.Generation > stolen.Generation
 	})
 	until(t, "both keys, and both streams", func() bool { return r.Status().Keys == 2 && r.Status().Streams == 2 })
+	keyless := authoritytest.Open(t, replica.Config{
+		Client: n.Service(t, api.ServiceRequest{Name: "guest", Audiences: []string{"corp"}, Keyless: true}), Audience: "corp", Keyless: true,
+	}).Verifier()
+	until(t, "a cached answer", func() bool { return allow(t.Context(), keyless, forged.Text(), "read") == nil })
 	shut.Store(true)
 	c.Close() // closes the idle connection for calls; the feeds stay open
 	if _, err := root.Revoke(t.Context(), revocation.Revocation{Kind: revocation.Audience, Audience: "corp", Reason: "files was broken into"}); err != nil {
@@ -84,11 +88,15 @@ func TestStolenKeyEnds(t *testing.T) {
 	until(t, "the end of the stolen key", func() bool {
 		return errors.Is(allow(t.Context(), v, forged.Text(), "read"), capability.CodeRevoked)
 	})
+	until(t, "its end without keys", func() bool {
+		err := allow(t.Context(), keyless, forged.Text(), "read")
+		return errors.Is(err, capability.CodeRevoked) || errors.Is(err, capability.CodeUnknownKey)
+	})
 	if s := r.Status(); s.Keys != 2 || s.Streams != 2 {
 		t.Errorf("the replica was not cut off from new keys alone: %d keys, %d streams", s.Keys, s.Streams)
 	}
 	until(t, "a token of the new key", func() bool {
 		fresh = n.Mint(t, "corp", "agent-42").Token
-		return allow(t.Context(), v, fresh, "read") == nil
+		return allow(t.Context(), v, fresh, "read") == nil && allow(t.Context(), keyless, fresh, "read") == nil
 	})
 }

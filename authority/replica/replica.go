@@ -159,8 +159,8 @@ type Replica struct {
 	points  chan string   // capacity 1: a checkpoint to compare with the last
 	// consistency requests a proof between two sizes of the authority's log.
 	consistency func(ctx context.Context, older, newer int64) (*api.Proof, error)
-	asking      chan struct{} // limits concurrent calls for registered tokens and keyless checks
-	waiting     atomic.Int64  // callers waiting for such a call
+	unverified  queue // asks whether a token is genuine; strangers can fill it
+	verified    queue // all questions about genuine tokens
 	answers     atomic.Pointer[answers]
 	leases      *blocks
 	uses        *report.Table
@@ -189,8 +189,8 @@ func Open(ctx context.Context, cfg Config) (*Replica, error) {
 		refetch: make(chan struct{}, 1),
 		points:  make(chan string, 1),
 		uses:    report.NewTable(),
-		asking:  make(chan struct{}, maxAsking),
 	}
+	r.unverified.asking, r.verified.asking = make(chan struct{}, maxAsking), make(chan struct{}, maxAsking)
 	r.consistency = r.client.Consistency
 	var err error
 	if r.verifier, err = r.newVerifier(); err != nil {
