@@ -245,7 +245,7 @@ func TestReadme(t *testing.T) {
 	}
 	var script strings.Builder
 	// The authority and the service must end in every case.
-	script.WriteString("trap 'kill ${!-} 2>/dev/null; test -z \"${WRIT_DEV_DIR-}\" || test ! -d \"$WRIT_DEV_DIR\" || writ dev --stop' EXIT\n")
+	script.WriteString("trap 'kill ${service-} ${authority-} 2>/dev/null || true; wait; test -z \"${WRIT_DEV_DIR-}\" || test ! -d \"$WRIT_DEV_DIR\" || writ dev --stop' EXIT\n")
 	tour := strings.ReplaceAll(section(t, string(readme), "The tour")[0][2], "\\\n", " ")
 	expected := 0
 	for _, line := range strings.Split(strings.TrimSpace(tour), "\n") {
@@ -267,21 +267,26 @@ func TestReadme(t *testing.T) {
 	}
 	_, port, _ := net.SplitHostPort(freePort(t))
 	service := section(t, string(readme), "Guard a service")
-	if len(service) < 3 || service[1][1] != "go" {
-		t.Fatal("the README's service is no longer: commands, main.go, commands")
+	if len(service) < 4 || service[2][1] != "go" {
+		t.Fatal("the README's service is no longer: authority, commands, main.go, commands")
 	}
-	for _, block := range service[:3] {
+	for _, block := range service[:4] {
 		code := strings.NewReplacer("../writ", root, "8443", port).Replace(block[2])
 		if block[1] == "go" {
 			code = "cat > main.go << 'END OF FILE'\n" + code + "END OF FILE\n"
 		}
 		script.WriteString(code)
 	}
+	// Nothing that the service needs ends within a month, and it outlives the root token.
+	script.WriteString(`test ! -d "$WRIT_DEV_DIR"; openssl x509 -in cert.pem -checkend 2700000` + "\n")
+	fmt.Fprintf(&script, "(cd ../authority; %s)\n", regexp.MustCompile("writ keys root [^`]+").Find(readme))
+	_, call, _ := strings.Cut(service[3][2], "service=$!\n")
+	fmt.Fprintf(&script, "(%s) | grep 'may read'\n", strings.ReplaceAll(call, "8443", port))
 	dir := filepath.Join(t.TempDir(), "writ")
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	env := []string{"GOFLAGS=-mod=mod"}
+	env := []string{"GOFLAGS=-mod=mod", "WRIT_LISTEN=" + freePort(t)}
 	for _, name := range []string{"GOPATH", "GOCACHE", "GOMODCACHE", "GOPROXY", "GONOSUMDB", "GOSUMDB"} {
 		value, err := exec.Command("go", "env", name).Output()
 		if err != nil {
