@@ -63,7 +63,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has less than 1 GiB of disk space"
-          description: "The audit log grows without end; a full disk stops issuing."
+          description: "The audit log grows until `writ audit archive` moves old records away. A full disk stops issuing."
           runbook: docs/operations.md#writdisklow
       - alert: WritErrors
         expr: sum by (instance, route) (rate(writ_http_requests_total{status=~"5.."}[5m])) > 0.1
