@@ -18,6 +18,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/writ-dev/writ/authority"
 	"github.com/writ-dev/writ/authority/authoritytest"
 	"github.com/writ-dev/writ/authority/broker"
@@ -150,4 +152,22 @@ func TestRootTokenRaisesAnAlert(t *testing.T) {
 	if !strings.Contains(metrics.Body.String(), "\nwrit_root_token_calls_total 1\n") || strings.Count(string(lines), `WARN msg="the root token was used"`) != 1 {
 		t.Errorf("want one call in the metric and in the log:\n%s", lines)
 	}
+}
+
+func TestPublicRefusalsFillNoLog(t *testing.T) {
+	var log strings.Builder
+	b := broker.New(authoritytest.Start(t).Authority, slog.New(slog.NewTextHandler(&log, nil)), prometheus.NewRegistry(), nil)
+	synctest.Test(t, func(t *testing.T) {
+		for _, want := range []int{50, 52} {
+			for range 60 {
+				r := httptest.NewRequest(http.MethodPost, "/signout", nil)
+				r.Header.Set("Origin", "https://other.example")
+				b.ServeHTTP(httptest.NewRecorder(), r)
+			}
+			if n := strings.Count(log.String(), "\n"); n != want {
+				t.Errorf("%d lines, want %d", n, want)
+			}
+			time.Sleep(time.Second)
+		}
+	})
 }

@@ -260,6 +260,16 @@ func TestFile(t *testing.T) {
 	}
 }
 
+func TestMostExports(t *testing.T) {
+	all := make(map[string]Settings)
+	for n := 1; n <= 9; n++ {
+		all[fmt.Sprint("e", n)] = Settings{File: fmt.Sprint("/events", n)}
+		if _, err := Targets(all); (err == nil) != (n <= 8) {
+			t.Errorf("%d exports: %v", n, err)
+		}
+	}
+}
+
 func TestWebhookToAnInternalAddress(t *testing.T) {
 	var reached atomic.Int32
 	inner := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -78,6 +78,7 @@ func TestOneCallerTakesAQuarter(t *testing.T) {
 		"issues": {newLanes(&limits)[laneIssues], limits.Issues}, "revocations": {newLanes(&limits)[laneRevocations], limits.Revocations},
 		"leases": {newLanes(&limits)[laneLeases], limits.Leases}, "reads": {newLanes(&limits)[laneReads], limits.Reads},
 		"attestations": {newLanes(&limits)[laneAttest], limits.Attest}, "strangers": {newLanes(&limits)[laneStrangers], limits.Strangers},
+		"uses": {newLanes(&limits)[laneUses], 32}, "public": {newPassing()[lanePublic], 16},
 		"passing": {newPassing()[laneRevocations], passingAtATime[laneRevocations]},
 	} {
 		n := 0
@@ -95,6 +96,12 @@ func TestOneCallerTakesAQuarter(t *testing.T) {
 		leave()
 		if _, ok := r.enter(done, greedy, 1); !ok {
 			t.Errorf("%s: nothing is given back", name)
+		}
+		for ok = true; ok; n++ {
+			_, ok = r.enter(done, caller{subject: strconv.Itoa(n)}, 1)
+		}
+		if n != r.size {
+			t.Errorf("%s: all callers take %d of %d", name, n, r.size)
 		}
 	}
 	for _, rt := range routes() {

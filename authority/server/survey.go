@@ -125,12 +125,18 @@ func (x *exchange) lastMinute(r *revocation.Revocation, agent string) (recent []
 	return list.Uses, list.Next != ""
 }
 
+// within returns the most audit records that a search reads.
+func (x *exchange) within() (int64, error) {
+	n, err := x.number("within", usualSearch)
+	return int64(min(n, longestSearch)), err
+}
+
 func searchAudit(x *exchange) (*api.AuditMatches, error) {
 	before, badBefore := x.number("before", 0)
-	within, badWithin := x.number("within", usualSearch)
+	within, badWithin := x.within()
 	limit, err := x.limit()
 	if err := cmp.Or(badBefore, badWithin, err); err != nil {
 		return nil, err
 	}
-	return x.s.a.Audit().Search(x.ctx(), x.query.Get("text"), int64(before), int64(min(within, longestSearch)), limit)
+	return x.s.a.Audit().Search(x.ctx(), x.query.Get("text"), int64(before), within, limit)
 }

@@ -45,6 +45,18 @@ func TestTreeCountsExactly(t *testing.T) {
 	}
 }
 
+// Each token has its own line: 60 have 60 children each.
+func TestTreeBoundsItsLines(t *testing.T) {
+	m := crowd(t, 61*60, func(i int, r *TokenRecord) {
+		if r.Unsigned = fmt.Appendf(nil, "\x02\x02\x02id\x00\x02\x0baction %04d\x00\x00", i); i >= 60 {
+			r.Parent = &Parent{Token: crowdID(i % 60)}
+		}
+	})
+	if lines, _, _ := m.Tree(TreeQuery{Subject: "s"}, 0); len(lines) < 240 || len(lines) > 250 || !lines[len(lines)-1].More {
+		t.Errorf("%d lines", len(lines))
+	}
+}
+
 func TestTreeBoundsALevel(t *testing.T) {
 	m := crowd(t, 61, func(i int, r *TokenRecord) {
 		if i > 0 {

@@ -3,6 +3,9 @@ package state
 import (
 	"bytes"
 	"errors"
+	"slices"
+	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/writ-dev/writ/authority/api"
@@ -62,6 +65,34 @@ func TestTieReturnsOnlyAfterThePass(t *testing.T) {
 	r.refused(api.CodeOverloaded, KindSetTrust, &SetTrust{Ties: []string{"tie"}})
 	r.must(KindReach, &Reach{})
 	r.must(KindSetTrust, &SetTrust{Ties: []string{"tie"}})
+}
+
+func TestNamesOfIssuersAreBounded(t *testing.T) {
+	r, pins := formed(t), make([]IssuerPin, 4097)
+	for i := range pins {
+		pins[i] = IssuerPin{strconv.Itoa(i), "url sub"}
+	}
+	for file := range slices.Chunk(pins[:4096], 64) {
+		r.must(KindSetTrust, &SetTrust{Pins: file})
+	}
+	r.refused(capability.CodeTooLarge, KindSetTrust, &SetTrust{Pins: pins[4096:]})
+	r.must(KindSetTrust, &SetTrust{Pins: pins[:1]})
+}
+
+func TestAgentsAreBounded(t *testing.T) {
+	r, agent := trusting(t), builder
+	for i := range 8190 {
+		r.m.mem.agents[strconv.Itoa(i)] = r.m.mem.agents["builder"]
+	}
+	agent.Name, agent.Ceiling = "last", []string{strings.Repeat("x", 8000)}
+	agent.Ceiling[0] += strings.Repeat("x", 8<<10+1-len(encoded(&agent)))
+	r.refused(capability.CodeTooLarge, KindPutAgent, &PutAgent{Agent: agent})
+	agent.Ceiling[0] = agent.Ceiling[0][1:]
+	r.must(KindPutAgent, &PutAgent{Agent: agent}) // 8 KiB, and number 8,192
+	agent.Name = "more"
+	r.refused(capability.CodeTooLarge, KindPutAgent, &PutAgent{Agent: agent})
+	other := Actor{Name: "other", Audience: api.AdminAudience, Token: r.issue("other", api.AdminAudience, "other")}
+	must(r.as(other, capability.TokenID{}, Digest{}, KindPutAgent, &PutAgent{Agent: agent}))
 }
 
 func TestAssertionStaysUsed(t *testing.T) {

@@ -3,6 +3,7 @@ package trust
 import (
 	"os"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -58,6 +59,16 @@ func TestRefusedFiles(t *testing.T) {
 	for _, text := range []string{strings.Repeat("#", MaxSize+1), "a = " + strings.Repeat("[", MaxSize-4)} {
 		if _, err := Parse([]byte(text)); err == nil {
 			t.Errorf("accepted %.10s…", text)
+		}
+	}
+}
+
+func TestMostIssuers(t *testing.T) {
+	var text []byte
+	for n := 1; n <= 65; n++ {
+		text = append(text, strings.ReplaceAll(corp, "corp", "corp"+strconv.Itoa(n))...)
+		if _, err := Parse(text); (err == nil) != (n <= 64) {
+			t.Fatalf("%d issuers: %v", n, err)
 		}
 	}
 }

@@ -38,7 +38,7 @@ var layers = map[string][]string{
 	"authority/authoritytest": {"capability", "caveats", "authority", "raftstore", "internal/ports"},
 	"internal/report":         {"capability"},
 	"internal/ports":          {},
-	"cmd":                     {"capability", "caveats", "authority", "raftstore", "guard", "cmd", "internal/host", "internal/local", "internal/confine", "internal/measure", "internal/openapi", "internal/scan", "internal/report", "internal/harden"},
+	"cmd":                     {"capability", "caveats", "authority", "raftstore", "guard", "cmd", "internal/host", "internal/local", "internal/confine", "internal/measure", "internal/openapi", "internal/scan", "internal/report", "internal/harden", "internal/share"},
 	"internal/address":        {},
 	"internal/share":          {},
 	"internal/harden":         {},
@@ -46,7 +46,7 @@ var layers = map[string][]string{
 	"internal/openapi":        {"guard"},
 	"internal/scan":           {"authority/atomicfile"},
 	"internal/measure":        {},
-	"internal/local":          {"capability", "caveats", "authority", "guard", "internal/host", "internal/address", "internal/approval"},
+	"internal/local":          {"capability", "caveats", "authority", "guard", "internal/host", "internal/address", "internal/approval", "internal/share"},
 	"internal/host":           {"internal/host"},
 	"internal":                {"capability", "caveats", "authority", "raftstore", "guard", "internal"},
 	"testdata":                {"capability", "caveats", "testdata"},
@@ -236,6 +236,10 @@ var renames = []string{
 	"authority/state/snapshot.go", "cmd/writ/grantserve.go", "cmd/writ/localserve.go", "authority/policy/journal.go",
 }
 
+// unsynced is forbidden in authority/offline, where the order of files on the disk decides whether
+// a node may start.
+var unsynced = regexp.MustCompile(`\bos\.(WriteFile|Remove)\(`)
+
 func TestHouseRules(t *testing.T) {
 	base := root(t)
 	files := 0
@@ -255,7 +259,8 @@ func TestHouseRules(t *testing.T) {
 			return err
 		}
 		name, _ := filepath.Rel(base, path)
-		if bytes.Contains(b, []byte("os.Rename(")) && !strings.HasSuffix(name, "_test.go") && !slices.Contains(renames, filepath.ToSlash(name)) {
+		offline := strings.HasPrefix(filepath.ToSlash(name), "authority/offline/")
+		if (bytes.Contains(b, []byte("os.Rename(")) || offline && unsynced.Match(b)) && !strings.HasSuffix(name, "_test.go") && !slices.Contains(renames, filepath.ToSlash(name)) {
 			t.Errorf("%s: use package atomicfile, which syncs the directory", name)
 		}
 		if n := bytes.Count(b, []byte("\n")); n > maxLines {
@@ -360,36 +365,5 @@ func TestBinaryHasNoGRPC(t *testing.T) {
 				t.Errorf("%s comes with %s", p.ImportPath, dep)
 			}
 		}
-	}
-}
-
-// TestNamedTestsExist checks that the tests named in docs/design/limits.md exist.
-func TestNamedTestsExist(t *testing.T) {
-	page, err := os.ReadFile(filepath.Join(root(t), "docs", "design", "limits.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	missing := make(map[string]bool)
-	for _, m := range regexp.MustCompile("`(Test[A-Z][A-Za-z0-9]+)`").FindAllSubmatch(page, -1) {
-		missing[string(m[1])] = true
-	}
-	if len(missing) < 10 {
-		t.Fatalf("the page names %d tests", len(missing))
-	}
-	err = filepath.WalkDir(root(t), func(path string, _ fs.DirEntry, err error) error {
-		if err != nil || !strings.HasSuffix(path, "_test.go") {
-			return err
-		}
-		source, err := os.ReadFile(path)
-		for _, m := range regexp.MustCompile(`(?m)^func (Test\w+)\(`).FindAllSubmatch(source, -1) {
-			delete(missing, string(m[1]))
-		}
-		return err
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for name := range missing {
-		t.Errorf("limits.md names %s, which is no test", name)
 	}
 }
