@@ -84,7 +84,7 @@ func (x *Exporter) Observe(rows []api.Use, first bool) {
 	}
 	for i := range rows {
 		u := &rows[i]
-		from, encode := share{strings.Clone(u.Service), u.Code != ""}, sync.OnceValue(func() line { return x.ofUse(u) })
+		from, encode := share{strings.Clone(u.Service), u.Code != "" && !u.Waits()}, sync.OnceValue(func() line { return x.ofUse(u) })
 		for _, s := range x.senders {
 			if (s.uses == "all" || s.uses == "refused" && from.refused) && !s.queue.add(from, encode) {
 				x.Lost.Add(1)

@@ -211,6 +211,9 @@ func TestGoldenEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, 0)
 		lines := []line{r.ofUse(&use), r.ofUse(&api.Use{ID: "u2", Time: use.Time, Service: "gw-1", Audience: "github", Code: "malformed", Count: 1}), r.gap("g", 3, "lost")}
+		waits := use
+		waits.Code = "approval_required"
+		lines = append(lines, r.ofUse(&waits))
 		for i, rest := range []string{
 			`"exchange","caveats":["action read"],"act":["builder"],"address":"192.0.2.1","not_after":1800000900000`, `"issue"`, `"revoke","kind":"token"`,
 			`"approval-ask","approval":"a1"`, `"approval-deny","approval":"a1"`, `"resume"`, `"attest-refused"`,

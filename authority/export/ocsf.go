@@ -158,6 +158,10 @@ func (x *Exporter) ofUse(u *api.Use) line {
 	if u.Code == "" {
 		return x.encode(u.ID, "use", e)
 	}
+	if u.Waits() {
+		e.Status, e.StatusCode = other, u.Code
+		return x.encode(u.ID, "wait", e)
+	}
 	e.Status, e.StatusCode, e.Severity = failure, u.Code, low
 	return x.encode(u.ID, "refusal", e)
 }
