@@ -273,12 +273,11 @@ func Following(m *state.Machine) []state.SealedKey {
 // Until returns the time at which a key of this epoch and generation stops verifying tokens
 // (Unix ms; 0: unknown). ok is false if the key verifies nothing now.
 func (r *Keyring) Until(audience string, epoch, generation uint32) (until int64, ok bool) {
-	now := r.cfg.Clock().UnixMilli()
 	within := func(end int64) bool {
 		if end != 0 && (until == 0 || end < until) {
 			until = end
 		}
-		return end == 0 || now < end
+		return end == 0 || r.cfg.Clock().UnixMilli() < end // the clock costs a system call
 	}
 	if audience == api.AdminAudience {
 		if epoch < state.AdminEpoch || r.cfg.State.SealedKey(state.PurposeAdmin, epoch) == nil {
