@@ -97,6 +97,7 @@
 // # Keeping a key
 //
 // A key that the process generates at its start (GenerateKey) is never on disk. A key file has
-// mode 0600, and is refused if others can access it (WriteKeyFile, ReadKeyFile). Root
+// mode 0600, and is refused if others can access it (WriteKeyFile, ReadKeyFile). On Linux,
+// HardenProcess protects the memory from core dumps and from debuggers of the same user. Root
 // can read every key except one in a TPM.
 package pop

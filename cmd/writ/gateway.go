@@ -24,7 +24,6 @@ import (
 	"github.com/writ-dev/writ/guard"
 	"github.com/writ-dev/writ/guard/gateway"
 	"github.com/writ-dev/writ/guard/gateway/description"
-	"github.com/writ-dev/writ/internal/harden"
 )
 
 func newGateway(a *app) *cobra.Command {
@@ -296,7 +295,7 @@ func (a *app) serveGateway(cmd *cobra.Command, conn *connection, file string) er
 	}
 	defer service.Close()
 	log := (&config{LogFormat: c.LogFormat}).logger(a.stderr)
-	if err := harden.Process(); err != nil {
+	if err := pop.HardenProcess(); err != nil {
 		log.Warn("other processes of this user may be able to read the gateway's memory", "error", err)
 	}
 	ctx := cmd.Context()

@@ -14,8 +14,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/writ-dev/writ/caveats/pop"
 	"github.com/writ-dev/writ/guard/gateway/mcpproxy"
-	"github.com/writ-dev/writ/internal/harden"
 	"github.com/writ-dev/writ/internal/local"
 )
 
@@ -96,7 +96,7 @@ func (a *app) mcpConnect(cmd *cobra.Command, o *mcpConnectOptions, endpoint stri
 
 // hardenIfSupported keeps other processes of the user out of this one's memory, where the system can.
 func hardenIfSupported() error {
-	if err := harden.Process(); !errors.Is(err, errors.ErrUnsupported) {
+	if err := pop.HardenProcess(); !errors.Is(err, errors.ErrUnsupported) {
 		return err
 	}
 	return nil

@@ -1,4 +1,4 @@
-package harden
+package pop_test
 
 import (
 	"os"
@@ -6,24 +6,26 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/writ-dev/writ/caveats/pop"
 )
 
 // A hardened process leaves no core dump, and other processes cannot read its memory. The test
 // uses a child process, because hardening cannot be undone.
-func TestProcess(t *testing.T) {
+func TestHardenProcess(t *testing.T) {
 	if os.Getenv("WRIT_TEST_HARDEN") == "" {
 		exe, err := os.Executable()
 		if err != nil {
 			t.Fatal(err)
 		}
-		cmd := exec.Command(exe, "-test.run=^TestProcess$", "-test.count=1")
+		cmd := exec.Command(exe, "-test.run=^TestHardenProcess$", "-test.count=1")
 		cmd.Env = append(os.Environ(), "WRIT_TEST_HARDEN=1")
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%v\n%s", err, out)
 		}
 		return
 	}
-	if err := Process(); err != nil {
+	if err := pop.HardenProcess(); err != nil {
 		t.Fatal(err)
 	}
 	dumpable, err := unix.PrctlRetInt(unix.PR_GET_DUMPABLE, 0, 0, 0, 0)
