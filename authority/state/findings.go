@@ -289,9 +289,17 @@ func (fs *findings) others(b *Find, matches func(*finding) bool) int {
 	return len(subjects)
 }
 
+// share names the part of a subject's room that a finding takes. Lines of several steps have a part for
+// each detector, which is larger than one agent can fill: see answerable.
+func (b *Find) share() string {
+	if len(b.Line) > LineStep {
+		return b.Detector
+	}
+	return ""
+}
+
 // makeRoomForFinding gives each subject and each audience a share of the open findings. A full table
-// loses its oldest closed finding: one of the same audience, if that has more than its share. Lines of
-// several steps have a share of their own.
+// loses its oldest closed finding: one of the same audience, if that has more than its share.
 func (a *applier) makeRoomForFinding(b *Find, action api.WatchAction, now int64) error {
 	fs, w := &a.findings, b.Watched
 	var open, ofAudience, ofSubject, closedHere int
@@ -303,7 +311,7 @@ func (a *applier) makeRoomForFinding(b *Find, action api.WatchAction, now int64)
 			if here {
 				ofAudience++
 			}
-			if here && f.Watched.Subject == w.Subject && f.Watched.Issuer == w.Issuer && (len(f.Line) > LineStep) == (len(b.Line) > LineStep) {
+			if here && f.Watched.Subject == w.Subject && f.Watched.Issuer == w.Issuer && f.share() == b.share() {
 				ofSubject++
 			}
 		case here:

@@ -129,21 +129,57 @@ func TestSlowedAgentHasOnlyTokensWithTheRate(t *testing.T) {
 	r.issue("later", "corp", "alice")
 }
 
+// lineOf returns a line with one step for each letter.
+func lineOf(steps string) (line string) {
+	for _, step := range steps {
+		line = below(line, string(step))
+	}
+	return line
+}
+
+func TestOneSubagentCannotFillTheFindings(t *testing.T) {
+	r := watching(t, api.WatchStop)
+	trips := func(detector, steps string) {
+		f := r.report("corp", "alice")
+		f.Detector, f.Line = detector, lineOf(steps)
+		r.finds(f, api.WatchStop)
+	}
+	for _, detector := range []string{"probe", "rate", "burn", "new", "copied"} {
+		// The deepest lines come first, so that each level keeps the most findings.
+		for _, steps := range strings.Fields("000000 000001 00000 00001 0000 0001 000 001 00 01 0 1 2") {
+			trips(detector, "lh"+steps)
+		}
+	}
+	for i := range 2 * maxOfSubject {
+		trips("probe", fmt.Sprintf("lh%06b", i))
+	}
+	trips("probe", "ls") // a false alarm about a sibling
+	for steps, want := range map[string]bool{"l": false, "lt": false, "lh": true, "ls": true} {
+		if err := r.m.CheckPaused(&TokenRecord{Audience: "corp", Subject: "alice", IssuedBy: SystemActor, Line: lineOf(steps)}); (err != nil) != want {
+			t.Errorf("%s: %v", steps, err)
+		}
+	}
+}
+
+func TestTreeOfBranchesIsNoEscape(t *testing.T) {
+	r := watching(t, api.WatchStop)
+	for _, steps := range []string{"ax", "ay", "bx", "by"} {
+		f := r.report("corp", "alice")
+		f.Line = lineOf(steps)
+		r.finds(f, api.WatchStop)
+	}
+	r.refused(api.CodePaused, KindIssue, &Issue{Record: r.record("next", "corp", "alice")})
+}
+
 func TestDelegatorAnswersForItsThirdSubagent(t *testing.T) {
 	r := watching(t, api.WatchStop)
-	line := func(steps string) (line string) {
-		for _, step := range steps {
-			line = below(line, string(step))
-		}
-		return line
-	}
 	for _, c := range [][2]string{{"ax", "ax"}, {"ay", "ax"}, {"az", "a ax"}, {"b", "a ax b"}, {"aw", "a ax b"}, {"c", " a ax b d"}} {
 		f := r.report("corp", "alice")
-		f.Line = line(c[0])
+		f.Line = lineOf(c[0])
 		r.finds(f, api.WatchStop)
 		var paused []string
 		for _, steps := range []string{"", "a", "ax", "b", "d"} {
-			if r.m.CheckPaused(&TokenRecord{Audience: "corp", Subject: "alice", IssuedBy: SystemActor, Line: line(steps)}) != nil {
+			if r.m.CheckPaused(&TokenRecord{Audience: "corp", Subject: "alice", IssuedBy: SystemActor, Line: lineOf(steps)}) != nil {
 				paused = append(paused, steps)
 			}
 		}
@@ -155,13 +191,14 @@ func TestDelegatorAnswersForItsThirdSubagent(t *testing.T) {
 		t.Errorf("the answer about one subagent closed %v", got)
 	}
 
-	// A subagent that fills the table answers for that itself.
+	// A login that fills the table under many names answers for that itself.
 	for i := range 2*maxOfSubject + 1 {
 		f := r.report("mail", "alice")
-		f.Line = line(fmt.Sprintf("a%07b", i))
+		f.Line = lineOf("ax")
+		f.Watched.Agent = fmt.Sprint(i)
 		r.finds(f, api.WatchStop)
 	}
-	if got := r.m.Findings(api.FindingQuery{}, r.stamp).Findings[0]; got.Line != line("a") {
+	if got := r.m.Findings(api.FindingQuery{}, r.stamp).Findings[0]; got.Line != lineOf("a") {
 		t.Errorf("%+v", got)
 	}
 }

@@ -12,7 +12,7 @@ const (
 	LineStep = 17
 	maxLine  = 8 * LineStep // deeper subagents count as their delegator
 
-	// maxSuspects is the number of a delegator's subagents that one detector holds at a time.
+	// maxSuspects findings of one detector reach a delegator, without those of any one subagent.
 	maxSuspects = 2
 )
 
@@ -32,18 +32,30 @@ func validLine(line string) bool { return len(line) <= maxLine && len(line)%Line
 // covers reports whether a finding is about a line, or about one of its delegators.
 func (f *finding) covers(line string) bool { return strings.HasPrefix(line, f.Line) }
 
-// answerable returns the line that a report's finding is about. A delegator answers for a subagent if
-// maxSuspects others have such a finding. So new branches are no escape, and the findings of one
-// subagent never reach its delegator.
+// answerable returns the line that a report's finding is about. A delegator answers if maxSuspects
+// findings below it remain without those of any one subagent. So new branches are no escape, and one
+// subagent never reaches its delegator. It also cannot fill the table: each step adds at most
+// maxSuspects findings of a detector.
 func (fs *findings) answerable(b *Find, now int64) string {
+	lines := []string{b.Line}
+	for _, f := range fs.of[placeOf(b.Watched)] {
+		if f.Watched == b.Watched && f.repeats(b) && f.open(now) {
+			if f.Line == b.Line {
+				return b.Line
+			}
+			lines = append(lines, f.Line)
+		}
+	}
 	for n := 0; n < len(b.Line); n += LineStep {
-		suspects := make(map[string]bool)
-		for _, f := range fs.of[placeOf(b.Watched)] {
-			if f.Watched == b.Watched && f.repeats(b) && f.open(now) && len(f.Line) > n && f.Line[:n] == b.Line[:n] {
-				suspects[f.Line[:n+LineStep]] = true
+		all, most, of := 0, 0, make(map[string]int)
+		for _, line := range lines {
+			if len(line) > n && line[:n] == b.Line[:n] {
+				subagent := line[:n+LineStep]
+				of[subagent]++
+				all, most = all+1, max(most, of[subagent])
 			}
 		}
-		if len(suspects) >= maxSuspects && !suspects[b.Line[:n+LineStep]] {
+		if all-most >= maxSuspects {
 			return b.Line[:n]
 		}
 	}
