@@ -215,12 +215,14 @@ func (m *minting) setLine(parent *state.TokenRecord, in *capability.Inspection, 
 	r := &m.record
 	r.Line = parent.Line
 	// The holder of a person's login chooses the agent's name. A grant below a run is a subagent's.
-	if login := m.identity != nil && !m.identity.Workload && len(parent.Agents) == 0; login || parent.AsGrant().Depth > 1 {
-		r.Delegate(parent.ID.String())
+	if parent.AsGrant().Depth > 1 {
+		r.Delegate(api.StepGrant, parent.ID)
+	} else if m.identity != nil && !m.identity.Workload && len(parent.Agents) == 0 {
+		r.Delegate(api.StepLogin, parent.ID)
 	}
 	for i := in.Identifier.Issued; i < len(in.Caveats); i++ {
 		if i == in.Identifier.Issued || terms.IsOneOf(in.Caveats[i].Condition, []string{"branch"}) {
-			r.Delegate(branches[i+1].String())
+			r.Delegate(api.StepBranch, branches[i+1])
 		}
 	}
 	m.delegateToAgents(len(parent.Agents))
@@ -229,7 +231,7 @@ func (m *minting) setLine(parent *state.TokenRecord, in *capability.Inspection, 
 // delegateToAgents adds a step for each agent that acts for another, except for the first known ones.
 func (m *minting) delegateToAgents(known int) {
 	for i := max(1, known); i < len(m.record.Agents); i++ {
-		m.record.Delegate("agent " + m.record.Agents[i])
+		m.record.DelegateToAgent(m.record.Agents[i])
 	}
 }
 

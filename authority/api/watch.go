@@ -150,6 +150,26 @@ type FindingEvidence struct {
 	Unproven bool `json:"unproven,omitempty" cbor:"6,keyasint,omitempty"`
 }
 
+// The kinds of steps in a line. A step is a slash, its kind, and the last 15 hexadecimal digits of an id.
+const (
+	StepLogin  = 'l'
+	StepGrant  = 'g'
+	StepBranch = 'b'
+	StepAgent  = 'a' // the id is a hash of its name
+)
+
+// Part puts the finding's line into words, with the last 8 digits of each id. It is empty for the whole agent.
+func (f Finding) Part() string {
+	kinds := map[byte]string{StepLogin: "login", StepGrant: "subagent with grant", StepBranch: "subagent on branch", StepAgent: "acting agent"}
+	var steps []string
+	for step := range strings.SplitSeq(f.Line, "/") {
+		if len(step) > 8 {
+			steps = append(steps, kinds[step[0]]+" …"+step[len(step)-8:])
+		}
+	}
+	return strings.Join(steps, ", its ")
+}
+
 // Finding says that a detector saw an agent behave unlike itself.
 type Finding struct {
 	ID       uint64 `json:"id,omitempty"` // 0 in a replay

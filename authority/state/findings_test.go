@@ -132,7 +132,7 @@ func TestSlowedAgentHasOnlyTokensWithTheRate(t *testing.T) {
 // lineOf returns a line with one step for each letter.
 func lineOf(steps string) (line string) {
 	for _, step := range steps {
-		line = below(line, string(step))
+		line = below(line, api.StepBranch, nameHash(string(step)))
 	}
 	return line
 }

@@ -3,6 +3,8 @@ package state
 import (
 	"encoding/hex"
 	"strings"
+
+	"github.com/writ-dev/writ/authority/api"
 )
 
 // A line names a part of an agent: a login, a subagent, a subagent of that, and so on. It has one step
@@ -16,15 +18,17 @@ const (
 	maxSuspects = 2
 )
 
-// Delegate adds a step to the token's line.
-func (r *TokenRecord) Delegate(to string) { r.Line = below(r.Line, to) }
+// Delegate adds a step to the token's line. For the kinds, see api.StepLogin.
+func (r *TokenRecord) Delegate(kind byte, id [16]byte) { r.Line = below(r.Line, kind, id) }
 
-func below(line, to string) string {
+// DelegateToAgent adds a step for an agent that acts for another.
+func (r *TokenRecord) DelegateToAgent(name string) { r.Delegate(api.StepAgent, nameHash(name)) }
+
+func below(line string, kind byte, id [16]byte) string {
 	if len(line) >= maxLine {
 		return line
 	}
-	name := nameHash(to)
-	return line + "/" + hex.EncodeToString(name[:LineStep/2])
+	return line + "/" + string(kind) + hex.EncodeToString(id[8:])[1:]
 }
 
 func validLine(line string) bool { return len(line) <= maxLine && len(line)%LineStep == 0 }

@@ -67,7 +67,7 @@ func (a *applier) act(h *Header, f *finding) (reached []string, more bool) {
 		end(e)
 	case api.WatchSlow, api.WatchStop:
 		slot, _ := a.tokens.origin(a.tokens.byID[f.Evidence.Token])
-		if grant := capability.TokenID(a.tokens.slots[slot].id); f.Action == api.WatchStop && f.covers(below("", grant.String())) {
+		if grant := capability.TokenID(a.tokens.slots[slot].id); f.Action == api.WatchStop && f.covers(below("", api.StepLogin, grant)) {
 			f.Grant, f.Stamp = grant, h.Stamp
 		}
 		for i, id := range sortedIDs(a.tokensAt(f.Watched, h.now())) {

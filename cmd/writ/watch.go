@@ -86,7 +86,7 @@ func (a *app) printFindings(p *printer, findings []api.Finding) {
 		}
 		p.field(title, f.Detector+": "+agent+" at "+f.Audience)
 		p.field("issued by", f.Issuer)
-		p.field("only line", f.Line)
+		p.field("concerns", f.Part())
 		p.field("action", action)
 		p.field("evidence", f.Evidence.Summary)
 		if e := f.Evidence; e.Call != "" {

@@ -24,6 +24,14 @@ func TestFindingsCannotControlTheTerminal(t *testing.T) {
 	}
 }
 
+func TestFindingNamesItsSubagent(t *testing.T) {
+	var out strings.Builder
+	new(app).printFindings(&printer{w: &out}, []api.Finding{{Line: "/l00000000c2a77e1/b00000005be01d94"}})
+	if !strings.Contains(out.String(), "login …0c2a77e1, its subagent on branch …5be01d94") {
+		t.Error(out.String())
+	}
+}
+
 func TestRemovingALiarLiftsTheStopsOfItsAudience(t *testing.T) {
 	t.Parallel()
 	ctx, n := t.Context(), authoritytest.Start(t)
