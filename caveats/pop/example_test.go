@@ -72,7 +72,7 @@ func check(err error) {
 
 // A slow key, such as one in a TPM, signs a session key once in five minutes. Any crypto.Signer
 // works.
-func ExampleSession() {
+func ExampleNewSession() {
 	slow, err := pop.GenerateKey(pop.ES256) // pop.NewKey(signer) for a key in a device
 	check(err)
 	session := pop.NewSession(slow, 0, nil)
