@@ -202,6 +202,30 @@ func TestBlame(t *testing.T) {
 	}
 }
 
+// The honest line has an accepted call each second, and as many refusals as the probing one.
+func TestHonestWorkHidesNoProbingSubagent(t *testing.T) {
+	const a, b, c = "/000000000000000a", "/000000000000000b", "/000000000000000c"
+	for _, lines := range []struct{ honest, probing string }{{a, b}, {"", b}, {a, a + b}, {a + c, a + b}, {c, a + b}} {
+		k, blamed := newKnown(), []string{}
+		k.bound = true
+		for n := range 42 {
+			at := today + int64(n)*1000
+			if k.call(at, 1).Line = lines.honest; n >= 12 {
+				k.refused(at, capability.CodeResourceDenied, n).Line = lines.probing
+				k.refused(at, capability.CodeResourceDenied, -n).Line = lines.honest
+			}
+			for _, f := range k.engine.Observe(k.settings, k.take(), at) {
+				if blamed = append(blamed, f.Line); f.Detector != "probe" || f.Evidence.Unproven {
+					t.Errorf("%+v: %+v", lines, f)
+				}
+			}
+		}
+		if !slices.Equal(blamed, []string{lines.probing}) {
+			t.Errorf("%+v: blamed %q", lines, blamed)
+		}
+	}
+}
+
 func TestSumOfAgentAndOneSubagentOnlyAlerts(t *testing.T) {
 	k := newKnown()
 	for m := range int64(10) {

@@ -99,6 +99,10 @@ func (e *Engine) observe(found []state.Find, settings *api.WatchSettings, u *api
 		t := &p.trips[d]
 		judge := func(v view) *summary { return detector.judge(v, u, at, t.threshold) }
 		summary := judge(view{p, &p.whole, nil})
+		// Accepted calls count against probe, so a line can trip it although the sum of all lines does not.
+		for n := state.LineStep; d == probe && summary == nil && n <= len(line); n += state.LineStep {
+			summary = judge(view{p, p.partOf(line[:n]), nil})
+		}
 		if summary == nil || t.off {
 			continue
 		}
