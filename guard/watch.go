@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"io/fs"
 	"math"
 	"net"
 	"net/http"
@@ -179,6 +180,9 @@ func (g *gate) ReadFrom(r io.Reader) (n int64, err error) {
 	if !ok {
 		limit = &io.LimitedReader{R: r, N: math.MaxInt64}
 	}
+	if !isRegular(limit.R) { // a slow source could take hours for one part
+		return io.Copy(struct{ io.Writer }{g}, r)
+	}
 	for limit.N > 0 && err == nil {
 		if g.watch.ended.Load() {
 			return n, errEnded
@@ -191,6 +195,15 @@ func (g *gate) ReadFrom(r io.Reader) (n int64, err error) {
 		}
 	}
 	return n, err
+}
+
+func isRegular(r io.Reader) bool {
+	f, ok := r.(fs.File)
+	if !ok {
+		return false
+	}
+	info, err := f.Stat()
+	return err == nil && info.Mode().IsRegular()
 }
 
 // control is for the methods that http.ResponseController calls.

@@ -3,6 +3,9 @@ package guard
 import (
 	"context"
 	"errors"
+	"io"
+	"net/http/httptest"
+	"strings"
 	"testing"
 )
 
@@ -30,5 +33,22 @@ func TestCallContext(t *testing.T) {
 	cancel()
 	if c := (&callContext{Context: parent}); c.Err() == nil {
 		t.Error("the context outlives its parent")
+	}
+}
+
+// ending is an empty source. Reading it ends the call's token.
+type ending struct{ *watch }
+
+func (e ending) Read([]byte) (int, error) {
+	e.ended.Store(true)
+	return 0, io.EOF
+}
+
+func TestCopyEndsWithTheToken(t *testing.T) {
+	w, out := new(watch), httptest.NewRecorder()
+	g := &gate{ResponseWriter: out, watch: w}
+	_, err := g.ReadFrom(io.MultiReader(strings.NewReader("before"), ending{w}, strings.NewReader("after")))
+	if !errors.Is(err, errEnded) || out.Body.String() != "before" {
+		t.Errorf("the caller got %q; error: %v", out.Body, err)
 	}
 }
