@@ -71,8 +71,9 @@ type backupWriter struct {
 
 // Write implements io.Writer.
 func (w *backupWriter) Write(b []byte) (int, error) {
-	// A thief who reads slowly must not hold up other backups after the revocation.
-	if err := w.x.judge(w.x.ctx(), new(verify.Grant), w.x.route.on); errors.Is(err, capability.CodeRevoked) {
+	// A thief who reads slowly must not hold up other backups after the revocation. An expired
+	// credential cannot be revoked, so it ends the backup too.
+	if err := w.x.judge(w.x.ctx(), new(verify.Grant), w.x.route.on); errors.Is(err, capability.CodeRevoked) || errors.Is(err, capability.CodeExpired) {
 		return 0, credentialRefusal(err)
 	}
 	if !w.begun {

@@ -11,7 +11,9 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/writ-dev/writ/authority/api"
 	"github.com/writ-dev/writ/authority/client"
@@ -127,6 +129,20 @@ func TestRevocationEndsABackup(t *testing.T) {
 	}()
 	revoke := func([]byte) { r.revoke(revocation.Revocation{Kind: revocation.Token, Token: thief.ID}) }
 	r.Server.Handler().ServeHTTP(streamReader{httptest.NewRecorder(), revoke}, req)
+}
+
+func TestExpiryEndsABackup(t *testing.T) {
+	r := start(t, server.Limits{})
+	var ahead atomic.Int64
+	s := sure(server.New(server.Config{Authority: r.Authority, Now: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }}))
+	req := httptest.NewRequestWithContext(t.Context(), "GET", "https://writ/v1/cluster/backup", nil)
+	req.Header.Set("Authorization", "Bearer "+r.Mint(t, "writ", "backup", "action backup").Token)
+	defer func() {
+		if err, _ := recover().(error); !errors.Is(err, http.ErrAbortHandler) || ahead.Load() == 0 {
+			t.Errorf("the backup was not cut off: %v", err)
+		}
+	}()
+	s.Handler().ServeHTTP(streamReader{httptest.NewRecorder(), func([]byte) { ahead.Store(int64(24 * time.Hour)) }}, req)
 }
 
 // Introspection counts no calls, so it would let any number pass.
