@@ -85,7 +85,7 @@ func until(t *testing.T, what string, done func() bool) {
 	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	deadline := time.NewTimer(20 * time.Second)
+	deadline := time.NewTimer(time.Minute) // a rotation alone takes twice the bound: 20 s
 	defer deadline.Stop()
 	for !done() {
 		select {

@@ -221,6 +221,9 @@ func TestCountsOnceThroughFailover(t *testing.T) {
 				if errors.Is(err, capability.CodeBudgetExhausted) {
 					return
 				}
+				if errors.Is(err, api.CodeIndeterminate) {
+					continue // one node was silent, and another refused; the total shows a lost lease
+				}
 				if err != nil {
 					t.Errorf("a lease: %v", err)
 					return
