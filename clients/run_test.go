@@ -90,6 +90,8 @@ func TestRun(t *testing.T) {
 			writ local stop; writ activity --find acme/other | tee calls
 			writ trace --undo $(awk '/heads.main/ {print $3}' calls) > undo
 			writ run --with github -- sh -e undo
+			grep -q '^# .*restore refs/heads/old' undo; fails grep '^git.*heads/old' undo
+			git push -q origin origin/old:refs/heads/old
 			git ls-remote origin | cmp before; test ! -e x`, "push", "→", "refs/heads/main"},
 		"confined": {reader + `--confine -- sh -ec 'git clone -q https://github.com/acme/app .; cat README
 			gh api repos/acme/app/issues; curl -sS https://api.github.com/repos/acme/app/issues'`,

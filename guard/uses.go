@@ -63,7 +63,8 @@ func (o *origin) accepted(g *Grant, req *verify.Request, at time.Time) {
 
 // reportOutcome reports a call that the gateway has finished, with its cost and its writes.
 func (c *call) reportOutcome() {
-	use := c.grant.use(c.grant.judge.now())
+	// A caller that reads its answer slowly must not choose the order of undo.
+	use := c.grant.use(c.grant.judge.now().Add(-c.routed.Outcome.Age()))
 	c.origin.describe(&use, &c.request)
 	var writes []report.Detail
 	if use.Unit, use.Cost, writes = c.routed.Outcome.Result(); len(writes) == 0 {

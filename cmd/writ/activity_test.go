@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/writ-dev/writ/authority/api"
+	"github.com/writ-dev/writ/capability"
 )
 
 // withTexts returns a T in which every string, and every list of strings, is text.
@@ -49,6 +50,7 @@ func TestUndoRunsNothingOfTheAgent(t *testing.T) {
 		{"push", "refs/a", repo, "--exec=" + one, two, ""},
 		{"push", "refs/a", repo + strings.Repeat("x", 1000), one, two, ""},
 		{"unconfirmed", "refs/" + evil, repo, one, two, ""},
+		{"unconfirmed", "refs/" + evil, repo, one, "none", ""},
 		{"commit", "", repo, one, two, "revert|-m|1|" + two + "|"},
 		{"commit", "", repo, one, two + evil, ""},
 		{"object", "", "https://h/b/" + url.PathEscape(evil), "v1", "v2", "s3api|copy-object|--endpoint-url=https://h|--bucket=b|--key=" + evil + "|--copy-source=b/" + evil + "?versionId=v1|"},
@@ -64,6 +66,20 @@ func TestUndoRunsNothingOfTheAgent(t *testing.T) {
 		out, code := shell(t, dir, dir, nil, "git() { printf '%s|' \"$@\"; }; aws() { git \"$@\"; }\n"+strings.ReplaceAll(script.String(), "# ", ": "))
 		if _, err := os.Stat(dir + "/x"); err == nil || code != 0 || out != c.want {
 			t.Errorf("exit code %d, output %q of\n%s", code, out, &script)
+		}
+	}
+}
+
+func TestUndoNamesTheGrant(t *testing.T) {
+	var trace api.Trace
+	for i, kind := range []string{"session", "grant", "run", "token"} {
+		trace.Steps = append(trace.Steps, api.TraceStep{Kind: kind, ID: capability.NewTokenID(int64(i), [10]byte{1})})
+	}
+	for i, s := range trace.Steps {
+		var out strings.Builder
+		printUndoScope(&printer{w: &out}, &trace, s.ID)
+		if strings.Contains(out.String(), trace.Steps[1].ID.String()+" --undo") != (i > 1) {
+			t.Errorf("%s: %q", s.Kind, &out)
 		}
 	}
 }

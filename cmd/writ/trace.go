@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -40,7 +41,10 @@ first. Writes without a version are listed too. Nothing is run: read the command
 			}
 			text := printTrace
 			if undo {
-				text = printUndo
+				text = func(p *printer, t *api.Trace) {
+					printUndoScope(p, t, id)
+					printUndo(p, t)
+				}
 			}
 			return askOrLocal(a, cmd, &conn, func(ctx context.Context, c *operator.Client) (*api.Trace, error) { return c.Trace(ctx, id) }, text)
 		},
@@ -94,6 +98,17 @@ func printStep(p *printer, s *api.TraceStep, indent string) {
 	}
 	for _, e := range s.Events {
 		fact(e.Action, strings.TrimSuffix(fmt.Sprintf("%s by %s: %s", e.Time.Format(time.DateTime), e.By, e.Detail), ": "))
+	}
+}
+
+// printUndoScope names the highest grant or run above id, or else its parent. That trace has more writes.
+func printUndoScope(p *printer, t *api.Trace, id capability.TokenID) {
+	asked := slices.IndexFunc(t.Steps, func(s api.TraceStep) bool { return s.ID == id })
+	for i := range asked {
+		if s := &t.Steps[i]; s.Kind == "grant" || s.Kind == "run" || i == asked-1 && s.Kind != "session" {
+			p.line("# subagents and other tokens of the same %s may have written too: writ trace %s --undo", quoteWord(s.Kind), s.ID)
+			return
+		}
 	}
 }
 
@@ -159,6 +174,8 @@ func undoOf(u *api.Use) string {
 	switch {
 	case kind == report.KindPush && knowsBefore && knowsAfter && strings.HasPrefix(ref, "refs/"):
 		return "git push " + quoteWord("--force-with-lease="+ref+":"+after) + " " + quoteWord(strings.TrimSuffix(target, "/git-receive-pack")) + " " + quoteWord(before+":"+ref)
+	case kind == report.KindUnconfirmed && u.After == report.Absent:
+		return "# git does not confirm the old commit of a deleted ref, so the caller may have made it up: restore " + quoteWord(ref) + " from a clone that you trust"
 	case kind == report.KindUnconfirmed:
 		return "# the upstream did not confirm this push to " + quoteWord(ref) + ", so the caller may have made up both commits"
 	case kind == report.KindCommit && knowsAfter && after != "":

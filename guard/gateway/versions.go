@@ -8,7 +8,9 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
+	"strconv"
 	"strings"
+	"time"
 
 	"github.com/writ-dev/writ/guard"
 	"github.com/writ-dev/writ/guard/gateway/credential"
@@ -25,6 +27,7 @@ type change struct {
 	deletes      bool
 	header       http.Header // of a successful answer
 	status       int         // of the upstream's answer; 0: none came
+	answered     time.Time   // when the status came
 	answer       []byte      // its beginning, if the versions are in it
 }
 
@@ -67,14 +70,30 @@ func (c *call) kindOfWrite(r *http.Request) string {
 		return report.KindCommit
 	case version == description.VersionGraphQL:
 		return report.KindMutation
-	case version == description.VersionHead && r.URL.Query().Has("uploadId") && m != http.MethodPost,
-		version == description.VersionHead && r.URL.Query().Has("uploads") && !r.URL.Query().Has("uploadId") && m == http.MethodPost:
-		return "" // of the steps of an upload in parts, only the last POST changes the object
+	case version == description.VersionHead && isUploadStep(m, r.URL.Query()):
+		return ""
 	case version == "" && m == http.MethodPost: // the answer's ETag is not that of the resource
 		return report.KindAnswer
 	}
 	return report.KindETag
 }
+
+// isUploadStep reports whether a call begins, continues or aborts an upload in parts. Only the last
+// POST changes the object. An upstream may take an incomplete step for a plain write.
+func isUploadStep(method string, query url.Values) bool {
+	named := len(query["uploadId"]) == 1 && strings.TrimSpace(query.Get("uploadId")) != ""
+	switch method {
+	case http.MethodPost:
+		return query.Has("uploads") && !query.Has("uploadId")
+	case http.MethodPut:
+		part, err := strconv.ParseUint(query.Get("partNumber"), 10, 16)
+		return named && err == nil && part > 0 && len(query["partNumber"]) == 1
+	}
+	return named && method == http.MethodDelete
+}
+
+// quotedETag matches one entity tag (RFC 9110, 8.8.3). A word such as report.Absent has no quotes.
+var quotedETag = regexp.MustCompile(`^(W/)?"[^"]*"$`)
 
 // mayMutate also matches an escaped letter, which could hide the word.
 var mayMutate = regexp.MustCompile(`mutation|\\u00[67]`)
@@ -108,7 +127,7 @@ func (c *call) lookBefore(out *http.Request, allowed credential.Call) {
 		return
 	}
 	if c.route.Version != description.VersionGet { // undo pushes such a version, so the caller must not choose it
-		v.before = strings.TrimPrefix(out.Header.Get("If-Match"), "*")
+		v.before = quotedETag.FindString(out.Header.Get("If-Match"))
 	}
 	if c.route.Version == "" {
 		return
@@ -143,6 +162,7 @@ func (v *change) lookAfter(resp *http.Response) {
 	if v == nil {
 		return
 	}
+	v.answered = time.Now()
 	if v.status = resp.StatusCode; v.status >= http.StatusMultipleChoices {
 		return
 	}
@@ -176,6 +196,14 @@ var urlSecrets = regexp.MustCompile(`(?s)(//)[^/?]*(@)|([?;]).*|(#).*=.*`)
 
 const maxCreated = 256 // bytes
 
+// Age implements routed.Outcome.
+func (c *call) Age() time.Duration {
+	if c.change == nil || c.change.answered.IsZero() {
+		return 0
+	}
+	return time.Since(c.change.answered)
+}
+
 // Result implements routed.Outcome.
 func (c *call) Result() (unit string, cost uint64, writes []report.Detail) {
 	unit, cost = c.meter.Spent()
@@ -208,12 +236,13 @@ func (c *call) Result() (unit string, cost uint64, writes []report.Detail) {
 	switch v.kind {
 	case report.KindPush:
 		// The caller names the old commit. Only the upstream's "ok" shows that it was the true one.
+		// For a deletion it shows nothing: git skips the comparison if it lacks the named commit.
 		results, named := pushResults(v.answer), make(map[string]int)
 		for _, u := range c.updates {
 			named[u.ref]++
 		}
 		for _, u := range c.updates {
-			if ok, stated := results[u.ref]; !stated || named[u.ref] > 1 {
+			if ok, stated := results[u.ref]; !stated || named[u.ref] > 1 || ok && u.after == report.Absent {
 				add(report.KindUnconfirmed, u.ref, u.before, u.after)
 			} else if ok {
 				add(v.kind, u.ref, u.before, u.after)

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/writ-dev/writ/guard"
 	"github.com/writ-dev/writ/guard/gateway/description"
@@ -46,9 +47,10 @@ func TestVersionsOfWrites(t *testing.T) {
 			_, _ = io.WriteString(w, answer)
 		})
 		reports, token := reporting.Of(x.Verifier), x.token()
+		match := `"old"`
 		want := func(line string, rows ...string) {
 			t.Helper()
-			resp := x.open(token, line, "If-Match", "old", "Content-Type", "application/x-git-receive-pack-request")
+			resp := x.open(token, line, "If-Match", match, "Content-Type", "application/x-git-receive-pack-request")
 			_, _ = io.Copy(io.Discard, resp.Body)
 			_ = resp.Body.Close()
 			synctest.Wait()
@@ -61,12 +63,19 @@ func TestVersionsOfWrites(t *testing.T) {
 		want("DELETE /v1/hooks/12/T0aB3xK9/"+rigKey+"/keys?password=short", "1 bearer DELETE example.com/v1/hooks/12/*/*/keys not_described")
 		want("POST !/.well-known/writ/refusals/api?code=host_denied&method=CONNECT&host=0123456789abcdef.evil.example:443", "1 bearer CONNECT *.evil.example:443 host_denied")
 		want("POST !/.well-known/writ/refusals/api?code=resource_denied")
-		want("PUT /files/a", file+"a old new kind=etag")
+		want("PUT /files/a", file+`a "old" new kind=etag`)
 		want("PUT /files/failed", file+"failed")
-		want("PUT /files/echo", file+"echo old "+strings.Repeat("*", len(rigKey))+" kind=etag")
+		want("PUT /files/echo", file+`echo "old" `+strings.Repeat("*", len(rigKey))+" kind=etag")
 		want("PATCH /ref", "1 bearer PATCH /ref push refs new kind=etag"+at("/ref"))
 		want("PUT /objects/a", object+" vHEAD vPUT kind=object"+at("/objects/a"))
-		want("PUT /objects/a?uploadId=1", object)
+		want("PUT /objects/a?uploadId=1&partNumber=1", object)
+		want("DELETE /objects/a?uploadId=1", object)
+		for _, query := range []string{"uploadId=1", "uploadId=&partNumber=1", "uploadId=1&partNumber=0"} {
+			want("PUT /objects/a?"+query, object+" vHEAD vPUT kind=object"+at("/objects/a"))
+		}
+		want("DELETE /objects/a?uploadId=", object+" vHEAD none kind=object"+at("/objects/a"))
+		match = "none"
+		want("PUT /files/a", file+"a new kind=etag")
 		want("PUT /objects/fresh", object+" none vPUT kind=etag"+at("/objects/fresh"))
 		want("DELETE /objects/a", object+" vHEAD none kind=object"+at("/objects/a"))
 		answer = `{"content":{"sha":"blob"},"commit":{"sha":"child","parents":[{"sha":"parent"}]}}`
@@ -79,8 +88,26 @@ func TestVersionsOfWrites(t *testing.T) {
 		two, status := strings.Repeat("2", 40), packet("unpack ok\n")+packet("ok refs/a\n")+packet("ng refs/lie stale\n")+packet("ok refs/b\n")+"0000"
 		for _, answer = range []string{status, packet("\x02ok refs/c\n") + packet("\x01"+status[:20]) + packet("\x01"+status[20:]) + "0000"} {
 			want("POST "+path+" "+update("2", "refs/a")+update("2", "refs/lie")+update("0", "refs/b")+update("2", "refs/c")+"0000",
-				"1"+push+two+" kind=push&ref=refs%2Fa"+at(path), "0"+push+"none kind=push&ref=refs%2Fb"+at(path),
+				"1"+push+two+" kind=push&ref=refs%2Fa"+at(path), "0"+push+"none kind=unconfirmed&ref=refs%2Fb"+at(path),
 				"0"+push+two+" kind=unconfirmed&ref=refs%2Fc"+at(path))
+		}
+	})
+}
+
+func TestStalledWriteKeepsItsTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newRig(t, false, func(w http.ResponseWriter, _ *http.Request) {
+			_, _ = w.Write(make([]byte, 64<<10))
+			<-time.After(time.Second) // on the bubble's clock
+		})
+		reports := reporting.Of(x.Verifier)
+		resp := x.open(x.token(), "PUT /files/a")
+		answered := time.Now().UnixMilli()
+		_, _ = io.Copy(io.Discard, resp.Body)
+		_ = resp.Body.Close()
+		synctest.Wait()
+		if got := reports.Uses().Take()[0].Start; got != answered || got == time.Now().UnixMilli() {
+			t.Errorf("stamped at %d, answered at %d", got, answered)
 		}
 	})
 }

@@ -134,7 +134,7 @@ const (
 	CallersArguments = "&&"
 
 	KindPush        = "push"        // the versions are commits of a ref
-	KindUnconfirmed = "unconfirmed" // a push whose result the upstream did not state
+	KindUnconfirmed = "unconfirmed" // a push that deletes, or whose result the upstream did not state
 	KindCommit      = "commit"      // an API made the commit After
 	KindObject      = "object"      // the versions are version ids of S3
 	KindETag        = "etag"

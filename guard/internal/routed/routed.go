@@ -43,6 +43,8 @@ type Outcome interface {
 	Await(*http.Request) bool
 	// Result is called after Next.
 	Result() (unit string, cost uint64, writes []report.Detail)
+	// Age returns the time since the upstream answered a write, or 0.
+	Age() time.Duration
 }
 
 // Meter is a verify.Meter that needs the request.
