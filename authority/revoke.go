@@ -47,16 +47,6 @@ func (a *Authority) CheckRevocation(c Call, req *revocation.Revocation) (credent
 	if err != nil {
 		return false, err
 	}
-	if !made && (req.Kind == revocation.Holder || req.Kind == revocation.Device) && !a.unseen.may(c.Name, a.cfg.Clock()) {
-		return false, &api.Error{
-			Code: api.CodeOverloaded, Detail: "this caller has revoked too many keys and devices; nothing was done", Hint: "revoke the subjects or the audience",
-		}
-	}
-	if !made && (req.Kind == revocation.Branch || req.Kind == revocation.Subject || req.Kind == revocation.Audience) && !a.mayRevokeMore(c, req.Kind) {
-		return false, &api.Error{
-			Code: api.CodeOverloaded, Detail: "this caller has made too many revocations of this kind; nothing was done", Hint: "revoke the tokens by id, or use the root token",
-		}
-	}
 	known, credentials, err := a.machine.Matches(req)
 	if err != nil {
 		return false, serviceError(err)
@@ -69,6 +59,16 @@ func (a *Authority) CheckRevocation(c Call, req *revocation.Revocation) (credent
 			e.Hint = "if it was a credential that ended long ago, credentials issued with it may still be valid: revoke its subject"
 		}
 		return false, e
+	}
+	if !made && (req.Kind == revocation.Holder || req.Kind == revocation.Device) && !c.unlimited() && !a.unseen.may(c.Name, a.cfg.Clock()) {
+		return false, &api.Error{
+			Code: api.CodeOverloaded, Detail: "this caller has revoked too many keys and devices; nothing was done", Hint: "revoke the subjects or the audience",
+		}
+	}
+	if !made && (req.Kind == revocation.Branch || req.Kind == revocation.Subject || req.Kind == revocation.Audience) && !a.mayRevokeMore(c, req.Kind) {
+		return false, &api.Error{
+			Code: api.CodeOverloaded, Detail: "this caller has made too many revocations of this kind; nothing was done", Hint: "revoke the tokens by id, or use the root token",
+		}
 	}
 	return credentials, nil
 }

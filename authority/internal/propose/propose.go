@@ -86,6 +86,7 @@ type State interface {
 	Origin(capability.TokenID) state.Origin
 	Places(subject string, payer capability.TokenID) state.Origin
 	OnlyHolds(capability.TokenID) bool
+	Token(capability.TokenID) (*state.TokenRecord, error)
 }
 
 // Config configures a proposer. All fields except MaxTokens are required.
@@ -450,6 +451,8 @@ const (
 
 	// maxFromReserve is how many revocations of one operator may use the reserve.
 	maxFromReserve = 1000
+	// maxOfDelegates is the part of these for the credentials that the operator narrowed or issued.
+	maxOfDelegates = maxFromReserve / 2
 	// maxOfIssuer is the same for all operators of a trusted issuer, which can invent them.
 	maxOfIssuer = 4 * maxFromReserve
 )
@@ -509,22 +512,68 @@ func (p *Proposer) roomFor(free uint64, c *Change) error {
 	return p.takeFromReserve(c)
 }
 
-// takeFromReserve counts a change for its operator, and for the operator's issuer. The signals of
-// an issuer count as one operator, and all signals as one issuer.
+// takeFromReserve counts a change in each of its shares, or in none.
 func (p *Proposer) takeFromReserve(c *Change) error {
-	name := c.Header.Actor.Name
-	one, all := state.Account(p.cfg.Share(name)), state.Account(name)+":*"
+	shares, cost := p.reserveShares(c), reserveCost(c)
+	for name, limit := range shares {
+		if p.fromReserve[name]+cost > limit {
+			return errSpace
+		}
+	}
+	for name := range shares {
+		p.fromReserve[name] += cost
+	}
+	return nil
+}
+
+// reserveShares returns the counters of a change, with their limits. A change counts for its
+// operator, and for the operator's issuer. The signals of an issuer count as one operator, and all
+// signals as one issuer. A root token as it was issued shares nothing.
+func (p *Proposer) reserveShares(c *Change) map[string]int {
+	actor := &c.Header.Actor
+	all := state.Account(actor.Name) + ":*"
 	if s, ok := c.Body.(*state.Signal); ok {
-		one = name + ":" + s.Issuer
-	} else if name == state.SystemActor {
+		return map[string]int{actor.Name + ":" + s.Issuer: maxFromReserve, all: maxOfIssuer}
+	}
+	if actor.Name == state.SystemActor {
+		if c.Header.Kind == state.KindAddEpoch { // a timer repeats it if the state refuses it
+			return map[string]int{actor.Name: maxFromReserve}
+		}
 		return nil
 	}
-	if p.fromReserve[one] >= maxFromReserve || p.fromReserve[all] >= maxOfIssuer {
-		return errSpace
+	name := p.cfg.Share(actor.Name)
+	one := state.Account(name)
+	switch {
+	case name != one || p.narrowed(actor):
+		return map[string]int{one + ": delegates": maxOfDelegates, one: maxFromReserve, all: maxOfIssuer}
+	case name == state.RootSubject:
+		return map[string]int{one + ":" + actor.Token.String(): maxFromReserve}
 	}
-	p.fromReserve[one]++
-	p.fromReserve[all]++
-	return nil
+	return map[string]int{one: maxFromReserve, all: maxOfIssuer}
+}
+
+// narrowed reports whether a holder may have added caveats to the actor's credential.
+func (p *Proposer) narrowed(actor *state.Actor) bool {
+	if len(actor.Branches) <= 1 {
+		return false
+	}
+	r, err := p.cfg.State.Token(actor.Token)
+	return err != nil || r == nil || r.Tail != actor.Branches[len(actor.Branches)-1]
+}
+
+// reserveCost returns as how many revocations a change counts. A trust file adds one for each KiB.
+func reserveCost(c *Change) int {
+	size := 0
+	if t, ok := c.Body.(*state.SetTrust); ok {
+		size = len(t.Text)
+		for _, tie := range t.Ties {
+			size += len(tie)
+		}
+		for _, pin := range t.Pins {
+			size += len(pin.Name) + len(pin.Pin)
+		}
+	}
+	return 1 + size>>10
 }
 
 // registryTakes reports whether the registry has room for another token of an issuer. An
@@ -546,11 +595,11 @@ func (p *Proposer) registryHasShare(o state.Origin) bool {
 	return 16*o.OfGrant < (p.cfg.MaxTokens-p.cfg.State.Counts().Tokens)/2-o.OfIssuer
 }
 
-// mayUseReserve reports whether a change is a revocation, or frees space.
+// mayUseReserve reports whether a change revokes, replaces a key or the trust file, or frees space.
 func mayUseReserve(h *state.Header) bool {
 	switch h.Kind {
 	case state.KindRevoke, state.KindRevokeApproval, state.KindRemoveService, state.KindRemoveMember, state.KindRemoveCompromised, state.KindRemoveSecret, state.KindRemovePoolMember,
-		state.KindDisableAgent, state.KindSignal, state.KindExpire, state.KindReach:
+		state.KindDisableAgent, state.KindSignal, state.KindExpire, state.KindReach, state.KindRekey, state.KindAddEpoch, state.KindSetTrust:
 		return true
 	case state.KindIssue:
 		return h.Actor.Name == state.SystemActor // a root token for an operator who has none

@@ -2,6 +2,7 @@ package propose
 
 import (
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -34,6 +35,41 @@ func TestReserve(t *testing.T) {
 	}
 	if err := errors.Join(p.roomFor(MinFree, one), p.roomFor(MinFreeRevoke, one)); err != nil {
 		t.Errorf("once there was space: %v", err)
+	}
+}
+
+func (emptyState) Token(capability.TokenID) (*state.TokenRecord, error) {
+	return &state.TokenRecord{Tail: capability.BranchID{1}}, nil
+}
+
+func TestSharesOfTheReserve(t *testing.T) {
+	p := newProposer(Config{State: emptyState{}, Share: func(name string) string { return name }}, 1)
+	chain := []capability.BranchID{{0}, {1}, {2}}
+	for i, row := range []struct {
+		name         string
+		kind         state.Kind
+		body         any
+		points, want int
+	}{
+		{"root", state.KindRevoke, nil, 3, 500},
+		{"root:ci", state.KindRevoke, nil, 2, 0},
+		{"root", state.KindRevoke, nil, 1, 1000},
+		{"alice:ci", state.KindRevoke, nil, 2, 500},
+		{"alice", state.KindRevoke, nil, 3, 0},
+		{"alice", state.KindRevoke, nil, 2, 500},
+		{"bob", state.KindRekey, nil, 2, 1000},
+		{"carol", state.KindAddEpoch, nil, 2, 1000},
+		{state.SystemActor, state.KindAddEpoch, nil, 0, 1000},
+		{"dave", state.KindSetTrust, &state.SetTrust{Text: strings.Repeat("#", 256<<10)}, 2, 3},
+	} {
+		c := &Change{Header: state.Header{Kind: row.kind, Actor: state.Actor{Name: row.name, Branches: chain[:row.points]}}, Body: row.body}
+		n := 0
+		for n <= row.want && p.roomFor(MinFreeRevoke, c) == nil {
+			n++
+		}
+		if n != row.want {
+			t.Errorf("row %d: %s made %d changes, not %d", i, row.name, n, row.want)
+		}
 	}
 }
 
