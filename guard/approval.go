@@ -1,9 +1,7 @@
 package guard
 
 import (
-	"cmp"
 	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"io"
 	"net/http"
@@ -43,21 +41,6 @@ func (e *endpoint) readInstead(c *call, r *http.Request, cred verify.Credential)
 	if _, err := e.settings.dryRun(r.Context(), e.verifier, cred, req); err == nil {
 		c.request.Action = req.Action
 	}
-}
-
-// judge decides on a described call.
-func (e *endpoint) judge(c *call, r *http.Request, cred verify.Credential) error {
-	if c.unapproved != nil {
-		err := e.precheck(c, r, cred, c.request)
-		return cmp.Or(err, c.unapproved)
-	}
-	if err := e.settings.allow(r.Context(), e.verifier, &c.grant, cred, &c.request, e.pattern); err != nil {
-		return err
-	}
-	if seen, ok := c.grant.verified.Declared(approval.FactMeaning); ok && seen != hex.EncodeToString(c.forApprovers(r).Meaning()) {
-		return &capability.Refusal{Code: capability.CodeRequestMismatch, Detail: "the approvers saw other operations, arguments or header fields"}
-	}
-	return nil
 }
 
 // forApprovers returns the parts of the call that its meaning covers.

@@ -6,21 +6,25 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/base64"
+	"encoding/hex"
 	"errors"
 	"io"
 	"mime"
 	"net"
 	"net/http"
 	"net/netip"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/writ-dev/writ/capability"
 	"github.com/writ-dev/writ/capability/verify"
 	"github.com/writ-dev/writ/caveats"
 	"github.com/writ-dev/writ/guard/internal/routed"
+	"github.com/writ-dev/writ/internal/approval"
 )
 
 // endpoint is the http.Handler of one route.
@@ -215,6 +219,21 @@ func (e *endpoint) describe(c *call, r *http.Request, cred verify.Credential) (e
 	return e.readRoute(c, r, cred)
 }
 
+// judge decides on a described call.
+func (e *endpoint) judge(c *call, r *http.Request, cred verify.Credential) error {
+	if c.unapproved != nil {
+		err := e.precheck(c, r, cred, c.request)
+		return cmp.Or(err, c.unapproved)
+	}
+	if err := e.settings.allow(r.Context(), e.verifier, &c.grant, cred, &c.request, e.pattern); err != nil {
+		return err
+	}
+	if seen, ok := c.grant.verified.Declared(approval.FactMeaning); ok && seen != hex.EncodeToString(c.forApprovers(r).Meaning()) {
+		return &capability.Refusal{Code: capability.CodeRequestMismatch, Detail: "the approvers saw other operations, arguments or header fields"}
+	}
+	return nil
+}
+
 // readCall describes a call by its body, with Route.Call.
 func (e *endpoint) readCall(c *call, r *http.Request, cred verify.Credential) error {
 	req := &c.request
@@ -376,6 +395,42 @@ func (e *endpoint) queryArguments(r *http.Request, req *verify.Request) error {
 		req.Arguments = append(req.Arguments, capability.Field{Name: name, Value: v})
 		return nil
 	})
+}
+
+// queryPairs calls f for each name and value of a query string. It refuses semicolons,
+// empty pairs and repeated names, and ignores case when it compares names.
+func queryPairs(query string, f func(name, value string) error) error {
+	if query == "" {
+		return nil
+	}
+	if len(query) > maxQuery {
+		return badRequest("the query string is too long")
+	}
+	var seen []string
+	for pair := range strings.SplitSeq(query, "&") {
+		if pair == "" || strings.Contains(pair, ";") {
+			return badRequest("an empty pair or a semicolon in the query string")
+		}
+		k, v, _ := strings.Cut(pair, "=")
+		name, err1 := url.QueryUnescape(k)
+		value, err2 := url.QueryUnescape(v)
+		if err1 != nil || err2 != nil || !utf8.ValidString(name) || !utf8.ValidString(value) {
+			return badRequest("an unreadable query string")
+		}
+		for _, s := range seen {
+			if strings.EqualFold(s, name) {
+				return badRequest("a query parameter twice")
+			}
+		}
+		if len(seen) == maxParameters {
+			return badRequest("too many query parameters")
+		}
+		seen = append(seen, name)
+		if err := f(name, value); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (e *endpoint) jsonArguments(r *http.Request, req *verify.Request, body []byte) error {

@@ -4,10 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/writ-dev/writ/caveats"
 	"github.com/writ-dev/writ/guard/internal/adapter"
@@ -195,42 +193,6 @@ func checkPath(escaped string) error {
 	// The mux handles one slash at the end, which is part of its patterns.
 	if _, err := caveats.SplitURLPath(strings.TrimSuffix(escaped, "/")); err != nil {
 		return badRequest("ambiguous path: " + err.Error())
-	}
-	return nil
-}
-
-// queryPairs calls f for each name and value of a query string. It refuses semicolons,
-// empty pairs and repeated names, and ignores case when it compares names.
-func queryPairs(query string, f func(name, value string) error) error {
-	if query == "" {
-		return nil
-	}
-	if len(query) > maxQuery {
-		return badRequest("the query string is too long")
-	}
-	var seen []string
-	for pair := range strings.SplitSeq(query, "&") {
-		if pair == "" || strings.Contains(pair, ";") {
-			return badRequest("an empty pair or a semicolon in the query string")
-		}
-		k, v, _ := strings.Cut(pair, "=")
-		name, err1 := url.QueryUnescape(k)
-		value, err2 := url.QueryUnescape(v)
-		if err1 != nil || err2 != nil || !utf8.ValidString(name) || !utf8.ValidString(value) {
-			return badRequest("an unreadable query string")
-		}
-		for _, s := range seen {
-			if strings.EqualFold(s, name) {
-				return badRequest("a query parameter twice")
-			}
-		}
-		if len(seen) == maxParameters {
-			return badRequest("too many query parameters")
-		}
-		seen = append(seen, name)
-		if err := f(name, value); err != nil {
-			return err
-		}
 	}
 	return nil
 }
