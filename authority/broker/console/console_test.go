@@ -84,6 +84,8 @@ func TestPages(t *testing.T) {
 
 func TestFiguresAreWhole(t *testing.T) {
 	e, s := start(t, "")
+	// These calls trip burn, whose default act would end the token.
+	must(0, e.Root().SetDetectors(t.Context(), api.WatchSettings{Rules: []api.WatchRule{{Detector: "burn", Action: api.WatchAlert}}}))
 	rows := append(slices.Repeat([]report.Row{{Token: s.Token, Count: 1}}, 600), report.Row{Token: s.Token, Count: 2, Code: "approval_required", Offset: 1})
 	must(0, e.Authority.Uses().Report(t.Context(), "gateway-1", "github", &report.Batch{Start: e.Authority.Now().UnixMilli(), Rows: rows}))
 	b, first, second := signIn(t, e, "revoker"), strings.Repeat("0a", 32), strings.Repeat("0b", 32)
