@@ -105,6 +105,9 @@ func StartTCP(ctx context.Context, dir string) (*Process, error) {
 			return nil, err
 		}
 		if last = p.answers(ctx, "127.0.0.1:"+control); last == nil {
+			last = p.answers(ctx, "127.0.0.1:"+data) // the ports open one after the other
+		}
+		if last == nil {
 			return p, nil
 		}
 		p.Kill()
